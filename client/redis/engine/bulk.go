@@ -8,6 +8,7 @@ import (
 	"understudy.example/client/redis/engine/retry"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
 
@@ -47,7 +48,7 @@ func readFailure(err error) error {
 	case errors.Is(err, errTooManyItems):
 		return errKeysExceedMemory
 	case errors.Is(err, errSnapshotTooLarge):
-		return errProgramTooLarge
+		return executor.ErrProgramTooLarge
 	}
 	return err
 }
@@ -59,7 +60,7 @@ func (e *Engine) maxItems() int {
 
 // admitItems returns an error unless there is memory for that many further items.
 func (s *snapshot) admitItems(count int) error {
-	switch total := len(s.items) + count; {
+	switch total := len(s.Items) + count; {
 	case total > s.engine.maxItems():
 		return errTooManyItems
 	case total > maxRoundItems:
@@ -72,16 +73,16 @@ func (s *snapshot) admitItems(count int) error {
 // changes already exceed a commit.
 func (x *execution) explainItems() error {
 	bytes := 0
-	for _, it := range x.round.snapshot.items {
-		if it.Exists && it.writes > 0 {
-			bytes += putBytes([]kv.Op{PutOp(it.Key, it.newValue.Text, 0)})
+	for _, it := range x.round.Items {
+		if it.Exists && it.Writes() > 0 {
+			bytes += putBytes([]kv.Op{executor.PutOp(it.Key, it.NewText(), 0)})
 		}
 	}
 
 	switch {
 	case x.hasWritten && x.program.width == retry.Ordinary: // A wide run keeps no items for the keys that it only reads.
 		return errTooManyKeys
-	case bytes > kv.MaxTxn && !x.program.large.isWriting:
+	case bytes > kv.MaxTxn && !x.program.WritesLarge:
 		return errCommitTooLarge
 	}
 	return errKeysExceedMemory
@@ -120,7 +121,7 @@ func (t *bulkTurn) release() {
 // The script may not need them, and a few large values cost about as many round trips either way.
 func (b *batch) prefersLazyValues() bool {
 	p := b.programs[0]
-	return p.hasScript() && !p.hasManyKeys() && !b.retry.Plan().LazyValues
+	return p.HasScript() && !p.hasManyKeys() && !b.retry.Plan().LazyValues
 }
 
 // readInParts calls read for consecutive parts of reads, and again for a shorter one if the store finds it too large. read
@@ -178,13 +179,15 @@ func (s *snapshot) loadUnchanged(reads []keyRead) (others []keyRead, bytes int, 
 
 			// A missing key may have been deleted since.
 			stored := r.parse(result)
-			if res.Revision != s.revision && (!stored.exists || stored.version.revision > s.revision) {
+			if res.Revision != s.Revision && (!stored.Exists || stored.Version.Revision > s.Revision) {
 				others = append(others, r)
 				continue
 			}
 
-			stored.isTTLLate = stored.expires && res.Seq != s.seq
-			s.addUndeclared(r.key, stored, s.revision)
+			if stored.Expires && res.Seq != s.seq {
+				stored.Origin = lateTTL
+			}
+			s.addUndeclared(r.key, stored, s.Revision)
 			bytes += entryBytes(result)
 		}
 		return res.Size(), nil
@@ -203,7 +206,7 @@ func (s *snapshot) unchangedOps(reads []keyRead) []kv.Op {
 	}
 
 	// A restore replaces keys without giving them a later revision, but it makes the snapshot's revision unreadable.
-	return append(ops, kv.Op{Kind: kv.OpRange, Key: overlongKey, At: s.revision})
+	return append(ops, kv.Op{Kind: kv.OpRange, Key: executor.OverlongKey, At: s.Revision})
 }
 
 // loadExistence lists the pinned snapshot around the sorted reads, and loads the keys that need nothing more. It returns the
@@ -228,7 +231,7 @@ func (s *snapshot) loadExistence(reads []keyRead) (others []keyRead, _ error) {
 			if exists := len(entries) > 0 && entries[0].Key == r.key; exists && !r.existenceOnly {
 				others = append(others, r)
 			} else {
-				s.addUndeclared(r.key, storedKey{observation: observation{exists: exists, isPartial: exists}}, s.revision)
+				s.addUndeclared(r.key, existence(exists), s.Revision)
 			}
 		}
 		reads = reads[listed:]
@@ -245,7 +248,7 @@ func (s *snapshot) loadExistence(reads []keyRead) (others []keyRead, _ error) {
 
 // listPast returns the first keys of a range at the snapshot's revision.
 func (s *snapshot) listPast(key, end string) (page *kv.RangeResult, err error) {
-	request := kv.RangeRequest{Map: s.mapID, Key: key, End: end, At: s.revision, Limit: pastPageKeys}
+	request := kv.RangeRequest{Map: s.mapID, Key: key, End: end, At: s.Revision, Limit: pastPageKeys}
 	err = s.useCluster(func(ctx context.Context) error {
 		page, err = s.engine.readKeys(ctx, request, false)
 		return err

@@ -16,6 +16,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -28,12 +29,12 @@ func keyNames(format string, count int) []string {
 	return names
 }
 
-// putAll stores the same value in all keys. ttl is as for [engine.PutOp].
+// putAll stores the same value in all keys. ttl is as for [executor.PutOp].
 func putAll(f *redistest.Fixture, keys []string, value string, ttl int64) {
 	for chunk := range slices.Chunk(keys, max(1, 4*mib/(100+len(keys[0])+len(value)))) {
 		var puts []kv.Op
 		for _, key := range chunk {
-			puts = append(puts, engine.PutOp(key, value, ttl))
+			puts = append(puts, executor.PutOp(key, value, ttl))
 		}
 		f.Write(puts...)
 	}
@@ -84,7 +85,7 @@ func TestBulkRead_SeesOneRevision(t *testing.T) {
 				keys := keyNames("k%03d", 120)
 				for i, key := range keys {
 					if i%4 != 0 {
-						f.Write(engine.PutOp(key, key, 0))
+						f.Write(executor.PutOp(key, key, 0))
 					}
 					if others > 0 && i < 40 {
 						putAll(f, keyNames(key+":%d", others), "", 0)
@@ -100,7 +101,7 @@ func TestBulkRead_SeesOneRevision(t *testing.T) {
 						case i%4 == 1 || i == 2:
 							f.Write(kv.Op{Kind: kv.OpDelete, Key: key})
 						default:
-							f.Write(engine.PutOp(key, "later", 0))
+							f.Write(executor.PutOp(key, "later", 0))
 						}
 					}
 				})
@@ -113,7 +114,7 @@ func TestBulkRead_SeesOneRevision(t *testing.T) {
 
 func TestBulkRead_ListsMissingKeysTogether(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		limitRequests(f, func(int) { f.Write(engine.PutOp("other", "", 0)) })
+		limitRequests(f, func(int) { f.Write(executor.PutOp("other", "", 0)) })
 		var ranges atomic.Int64
 		f.BeforeRange(func() { ranges.Add(1) })
 
@@ -138,7 +139,7 @@ func TestBulkRead_SeesTTLsOfOneInstant(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				if parts++; parts == movedInPart {
 					for _, key := range keys {
-						f.Write(engine.TouchOp(key, 500_000))
+						f.Write(executor.TouchOp(key, 500_000))
 					}
 				}
 				return nil
@@ -248,14 +249,14 @@ func TestBulkValues_AreLimitedByMemory(t *testing.T) {
 
 		rest := f.Engine.MaxProgramBytes() - 16*mib - len(keys)*(kv.EntryCost+len(keys[0]))
 		for size, fits := range map[int]bool{rest - 1: true, rest: true, rest + 1: false} {
-			f.Write(engine.PutOp(keys[0], blob(size), 0))
+			f.Write(executor.PutOp(keys[0], blob(size), 0))
 			reply := exec(c, "STRLEN K", keys)
 			require.Equal(t, fits, strings.HasPrefix(reply, fmt.Sprint("[", size)), reply)
-			require.Equal(t, fits, reply != "-"+engine.ErrProgramTooLarge.Error(), reply)
+			require.Equal(t, fits, reply != "-"+executor.ErrProgramTooLarge.Error(), reply)
 		}
 
 		require.Equal(t, 16, strings.Count(callWith(c, blob(mib), "MGET "+strings.Join(keys[1:], " ")), "@"))
-		require.Equal(t, "-"+engine.ErrProgramTooLarge.Error(), c.Call(withKeys("MGET", keys)...))
+		require.Equal(t, "-"+executor.ErrProgramTooLarge.Error(), c.Call(withKeys("MGET", keys)...))
 		require.Equal(t, "OK", c.Call(withKeys("WATCH", keys)...))
 		require.Equal(t, "17", f.Connect().Call(withKeys("EVAL return(redis.call('del',unpack(KEYS))) 17", keys)...))
 	})
@@ -291,7 +292,7 @@ func TestKeys_IsLimitedByMemory(t *testing.T) {
 
 		c := f.Connect()
 		for name, fits := range map[string]bool{keys[0][1:]: true, keys[0]: true, keys[0] + "0": false} {
-			f.Write(engine.PutOp(name, "", 0))
+			f.Write(executor.PutOp(name, "", 0))
 			if reply := c.Do("KEYS *"); fits {
 				require.Equal(t, 2*len(keys), strings.Count(reply, `"`))
 			} else {
@@ -330,7 +331,7 @@ func TestBulkCommit_DetectsOtherProtocols(t *testing.T) {
 	keys := keyNames("%04d"+strings.Repeat("k", 4000), 2500)
 	for _, changed := range []string{keys[0], keys[1000], keys[len(keys)-1], "z"} {
 		redistest.Run(t, func(f *redistest.Fixture) {
-			change := sync.OnceFunc(func() { f.Write(engine.PutOp(changed, "5", 0)) })
+			change := sync.OnceFunc(func() { f.Write(executor.PutOp(changed, "5", 0)) })
 			runs := beforeWideCommit(f, func(int) { change() })
 
 			require.Contains(t, exec(f.Connect(), "GET K", append(keys, "z"), "INCR y"), `"5"`)

@@ -8,10 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/transport/routing"
 )
 
@@ -54,7 +54,7 @@ func TestCommit_OutlastsOutage(t *testing.T) {
 // The reader needs no validation of its own, but it has seen a write that then has a conflict.
 func TestCommit_PrecedesReplyOfDependentReader(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.BeforeNextCommit(func() { f.Write(engine.PutOp("a", "100", 0)) })
+		f.BeforeNextCommit(func() { f.Write(executor.PutOp("a", "100", 0)) })
 		require.Equal(f.T, []string{"101", "3"}, inOneRound(f, incrementScript("a"), strlenScript+"a"))
 	})
 }
@@ -64,7 +64,7 @@ func TestCommit_ValidatesLateReadsOfReader(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			n := strconv.FormatInt(f.Reads.Load(), 10)
-			f.Write(engine.PutOp("a", n, 0), engine.PutOp("b", n, 0))
+			f.Write(executor.PutOp("a", n, 0), executor.PutOp("b", n, 0))
 			return nil
 		})
 		require.Equal(f.T, "0", f.Connect().Do(`EVAL_RO "return redis.call('get', 'a') - redis.call('get', 'b')" 1 a`))

@@ -6,16 +6,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
 )
 
 func TestCache_RejectsCopyThatItCouldNotKeep(t *testing.T) {
 	const limit = 10_000
 	for _, command := range []string{"MOVE report 1", "COPY report report DB 1"} {
 		redistest.Run(t, func(f *redistest.Fixture) {
-			f.Write(engine.PutOp(redisformat.CacheKey(1), fmt.Sprint(limit), 0))
+			f.Write(executor.PutOp(redisformat.CacheKey(1), fmt.Sprint(limit), 0))
 			c, cache := f.Connect(), f.Connect()
 			cache.Do("SELECT 1", "SET page 1")
 

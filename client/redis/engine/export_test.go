@@ -3,6 +3,8 @@ package engine
 import (
 	"context"
 	"time"
+
+	"understudy.example/pkg/redis/executor"
 )
 
 // The tests that use package redistest are external, because it imports this package.
@@ -25,30 +27,24 @@ const (
 	ReservationTTL     = reservationTTL
 	SweepInterval      = sweepInterval
 	MinSweepPause      = minSweepPause
-	MessageTTL         = messageTTL
 	FullMapTime        = fullMapTime
-	SeenInterval       = seenInterval
 	MaxNotedPolls      = maxNotedPolls
-	MaxPatternBytes    = maxPatternBytes
 	DefaultMaxSteps    = defaultMaxSteps
 )
 
 // IncrementSteps is the work of "INCR a" on a missing key.
-const IncrementSteps = commandSteps + keySteps + 2*elementSteps
+const IncrementSteps = 600
 
 var (
 	ErrLockTimeout      = errLockTimeout
 	ErrCommitTooLarge   = errCommitTooLarge
 	ErrTooManyWatches   = errTooManyWatches
-	ErrProgramTooLarge  = errProgramTooLarge
 	ErrKeysExceedMemory = errKeysExceedMemory
 	ErrTooManyMatches   = errTooManyMatches
 	ErrTooManyReads     = errTooManyReads
 	ErrContended        = errContended
-	ErrTooMuchWork      = errTooMuchWork
 	ReservationKey      = reservationKey
 	ListReservationsOp  = listReservationsOp
-	CheckPattern        = checkPattern
 )
 
 func (e *Engine) SweepMap(ctx context.Context) error { return e.sweepMap(ctx) }
@@ -73,14 +69,12 @@ func (e *Engine) WatchedKeys() int {
 
 // Charged returns the steps and the bytes that the call's program has been charged so far. The bytes include the
 // one large string that its round may cache.
-func (c *Call) Charged() (steps, bytes int64) {
-	x := c.execution
-	return x.steps, int64(x.bytes+len(x.round.largeString.text)) + x.written
+func Charged(c *executor.Call) (steps, bytes int64) {
+	x := c.Source().(*execution)
+	return x.Steps, int64(x.Bytes+x.round.LargeStringBytes()) + x.Written
 }
 
 // ItemMemory returns the memory that the limit on items assumes for those of the call's round.
-func (c *Call) ItemMemory() int64 {
-	return int64(len(c.execution.round.snapshot.items)) * memoryPerItem
+func ItemMemory(c *executor.Call) int64 {
+	return int64(len(c.Source().(*execution).round.Items)) * memoryPerItem
 }
-
-const MaxItemEvents = maxItemEvents

@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/wake"
@@ -43,7 +44,7 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ *Feed, _ err
 	f := &Feed{
 		engine:  c.engine,
 		request: kv.WatchRequest{Map: id, After: res.Revision},
-		classes: storedClasses(notificationsRead.parse(res.Op(0)).value.Text),
+		classes: storedClasses(notificationsRead.parse(res.Op(0)).Value.Text),
 	}
 	f.chooseRange()
 	return res.Revision, f, nil
@@ -182,13 +183,13 @@ func (f *Feed) handleChange(entry *kv.Entry, value, redisEvents string, deliver 
 
 	case strings.HasPrefix(entry.Key, redisformat.MessagePrefix):
 		kind := presence.Channel
-		if strings.HasPrefix(entry.Key, shardMessagePrefix) {
+		if strings.HasPrefix(entry.Key, executor.ShardMessagePrefix) {
 			kind = presence.ShardChannel
 		}
 
 		d := kv.NewDecoder(value)
 		channel, payload := d.Text(), d.Rest()
-		if d.Err() == nil && CheckChannel(channel) == nil { // Otherwise it has expired, or is no message.
+		if d.Err() == nil && executor.CheckChannel(channel) == nil { // Otherwise it has expired, or is no message.
 			deliver(presence.Record{Kind: kind, Name: channel}, payload)
 		}
 

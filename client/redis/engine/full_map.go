@@ -7,6 +7,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
 )
 
 // A full map rejects every write that adds a byte, but a worker must often add some in order to take or finish a job. The
@@ -21,23 +22,23 @@ const fullMapTime = 10 * time.Second
 //   - none if it adds to a list, or to a stream with consumer groups;
 //   - all if it takes or finishes a job, publishes, or only removes data;
 //   - half for any other write.
-func reserveShareOf(accesses []itemAccess) kv.ReserveShare {
+func reserveShareOf(accesses []executor.Access) kv.ReserveShare {
 	share := kv.WholeReserve
 	for _, a := range accesses {
-		it := a.item
-		if it.writes == a.before().writes || strings.HasPrefix(it.Key, redisformat.MessagePrefix) {
+		it := a.Item
+		if !a.IsWrite() || strings.HasPrefix(it.Key, redisformat.MessagePrefix) {
 			continue
 		}
 
-		before, after := a.before().Collection(), it.Collection()
+		before, after := a.Before().Collection(), it.Collection()
 		shrank := before != nil && (after == nil || after.Len() < before.Len())
 		switch {
 		case shrank && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
 			return kv.WholeReserve
-		case it.valueChanged && isGroupWork(before, after):
+		case it.HasNewValue() && isGroupWork(before, after):
 			return kv.WholeReserve
 		case shrank || !it.Exists:
-		case it.valueChanged && after != nil && (after.Type() == collection.TypeList || after.HasGroups()):
+		case it.HasNewValue() && after != nil && (after.Type() == collection.TypeList || after.HasGroups()):
 			share = kv.NoReserve
 		case !isBookkeeping(a):
 			share = min(share, kv.HalfReserve)
@@ -61,19 +62,16 @@ const celeryJobs = "unacked"
 //
 // Their workers register themselves, and start and finish each job, in transactions that pop nothing. Only the names distinguish
 // those from the writes of sessions. Celery's results do not count, because they outlast their jobs and would use up the reserve.
-func isBookkeeping(a itemAccess) bool {
-	name := databaseOf(a.item.Key).nameOf(a.item.Key)
+func isBookkeeping(a executor.Access) bool {
+	name := executor.DatabaseOf(a.Item.Key).NameOf(a.Item.Key)
 	if strings.HasPrefix(name, "rq:") {
-		return a.before().Exists || !strings.HasPrefix(name, "rq:job:")
+		return a.Before().Exists || !strings.HasPrefix(name, "rq:job:")
 	}
 
 	// Celery's names may have any prefix.
 	return strings.HasSuffix(name, celeryJobs) || strings.HasSuffix(name, celeryJobs+"_index") ||
 		strings.HasSuffix(name, celeryJobs+"_mutex") || strings.Contains(name, "_kombu.binding.")
 }
-
-// IsMapFull reports whether the map has recently rejected a write, so that a worker should add as little as it can.
-func (c *Call) IsMapFull() bool { return c.execution.round.isMapFull }
 
 // isMapFull reports whether the map has rejected a write within [fullMapTime].
 func (e *Engine) isMapFull() bool {

@@ -12,6 +12,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -86,7 +87,7 @@ func TestReserve_LetsWorkersDrainFullMap(t *testing.T) {
 
 			exhaust()
 			require.Equal(f.T, "0; 1", c.Do("PUBLISH done "+numbered(i), "LREM active 1 "+numbered(i)))
-			time.Sleep(2 * engine.MessageTTL)
+			time.Sleep(2 * executor.MessageTTL)
 		}
 
 		f.Map.LimitBytes(1 << 20)
@@ -124,7 +125,7 @@ func TestReserve_LetsWorkersTakeTurns(t *testing.T) {
 // A wide program runs alone before the map has rejected anything, so that rejection must not be final.
 func TestReserve_IsClaimedByProgramThatAlreadyRunsAlone(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp("session", "1", 0))
+		f.Write(executor.PutOp("session", "1", 0))
 		limitToCurrentSize(f)
 
 		script := fmt.Sprintf("redis.call('set', 'a', 1) for i = 1, %d do redis.call('del', 'k' .. i) end", engine.MaxUndeclaredKeys+1)
@@ -154,9 +155,9 @@ func TestFullMap_LimitsReadsWithoutFurtherRejections(t *testing.T) {
 func TestSweep_DeletesPaddingOfOldestVersion(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Write(
-			engine.PutOp("understudy-redis/headroom/level/2", "", 0),
-			engine.PutOp("understudy-redis/headroom/padding", strings.Repeat(" ", 64<<10), 0),
-			engine.PutOp("session", "1", 0),
+			executor.PutOp("understudy-redis/headroom/level/2", "", 0),
+			executor.PutOp("understudy-redis/headroom/padding", strings.Repeat(" ", 64<<10), 0),
+			executor.PutOp("session", "1", 0),
 		)
 		f.Map.LimitBytes(1)
 

@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -37,7 +38,7 @@ func TestWriteLock_BelongsToSuccessor(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		beforeWideCommit(f, func(run int) {
 			if run == 1 {
-				f.Write(engine.PutOp(redisformat.LockKey, "", successorTime.Milliseconds()))
+				f.Write(executor.PutOp(redisformat.LockKey, "", successorTime.Milliseconds()))
 				time.Sleep(engine.LockTTL / 2)
 			}
 		})
@@ -86,7 +87,7 @@ func TestWriteLock_YieldsBetweenPrograms(t *testing.T) {
 // The batch that has reserved the key waits for the lock, so the holder must not wait for it in turn.
 func TestWriteLock_OverridesReservations(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp(engine.ReservationKey("n", "0"), "", engine.ReservationTTL.Milliseconds()))
+		f.Write(executor.PutOp(engine.ReservationKey("n", "0"), "", engine.ReservationTTL.Milliseconds()))
 
 		start := time.Now()
 		require.Equal(f.T, "1", f.Connect().Do(wideIncrement))
@@ -109,7 +110,7 @@ func loseKeys(f *redistest.Fixture, keys []string) (commits *int) {
 	commits = new(int)
 	f.Intercept(func(_ context.Context, t *kv.Txn) error {
 		if t.Writes() && len(t.Then) > 10 && len(keys) > 0 {
-			f.Write(engine.OpsFor(kv.OpDelete, keys[:2])...)
+			f.Write(executor.OpsFor(kv.OpDelete, keys[:2])...)
 			keys = keys[2:]
 			if isLocked(f) || *commits > 0 {
 				*commits++
@@ -224,7 +225,7 @@ func TestWriteLock_TimeoutFailsContendedProgram(t *testing.T) {
 			case isLocked(f):
 				time.Sleep(engine.MaxLockTime + 2*engine.LockTTL)
 			case len(keys) > 15:
-				f.Write(engine.OpsFor(kv.OpDelete, keys[:1])...)
+				f.Write(executor.OpsFor(kv.OpDelete, keys[:1])...)
 				keys = keys[1:]
 			}
 			return nil

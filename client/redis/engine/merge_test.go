@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
@@ -93,7 +94,7 @@ func TestMerger_IsolatesStuckRead(t *testing.T) {
 func TestMerger_PausesAfterLargeRead(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		mergeEagerly(f)
-		f.Write(engine.PutOp("large", strings.Repeat("v", engine.MaxMergedReadBytes), 0))
+		f.Write(executor.PutOp("large", strings.Repeat("v", engine.MaxMergedReadBytes), 0))
 		for _, requests := range []int64{1, 2, 1} {
 			joinReplies(sendTogether(f, "GET large", "GET other"))
 			require.Equal(f.T, 1+requests, f.Reads.Swap(0))

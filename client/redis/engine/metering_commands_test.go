@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -27,7 +27,7 @@ func BenchmarkMetering_Commands(b *testing.B) {
 // dataset is a database with a key of each type. Their members differ only at the end, so they are slow to compare.
 type dataset struct {
 	name     string
-	database engine.Database
+	database executor.Database
 	members  int
 	prefix   string
 }
@@ -170,7 +170,7 @@ func (d dataset) verify(m *meter, words []string) work {
 		keys = entry.Keys(args)
 	}
 	return m.verify(fmt.Sprint(d.name, ": ", words), func() work {
-		return m.measure(keys, d.database, func(c *engine.Call) resp.Reply {
+		return m.measure(keys, d.database, func(c *executor.Call) resp.Reply {
 			reply := c.Invoke(&entry.Command, args, d.database)
 			c.ChargeReply(resp.ReplyBytes(reply))
 			return reply

@@ -10,8 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/commands"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -95,7 +96,7 @@ func meterLuaLibrary(m *meter) {
 	}
 
 	dataset{members: 100, prefix: "m"}.fill(m)
-	m.table.Add("Tests", &commands.Entry{Command: engine.Command{Name: "heap", Arity: 1, Run: liveHeapBytes}})
+	m.table.Add("Tests", &commands.Entry{Command: executor.Command{Name: "heap", Arity: 1, Run: liveHeapBytes}})
 
 	for _, words := range cases {
 		function, mustFail := strings.CutPrefix(words[0], "!")
@@ -137,7 +138,7 @@ return {redis.call('heap') - heap, (collectgarbage('count') - counted) * 1024}`
 	})
 }
 
-func liveHeapBytes(*engine.Call) resp.Reply {
+func liveHeapBytes(*executor.Call) resp.Reply {
 	var stats runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&stats)
@@ -166,7 +167,7 @@ func (m *meter) measureScript(script string) work {
 	cmd, _, rejection := m.scripts.Bind("eval", args)
 	require.Nil(m.tb, rejection, script)
 
-	return m.measure([]string{"list"}, 0, func(c *engine.Call) resp.Reply {
+	return m.measure([]string{"list"}, 0, func(c *executor.Call) resp.Reply {
 		c.Args = args
 		return cmd.Run(c)
 	})

@@ -14,13 +14,14 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
-	"understudy.example/client/redis/scripting"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/commands"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
+	"understudy.example/pkg/redis/scripting"
 	"understudy.example/pkg/testkit/fakemap"
 )
 
@@ -104,8 +105,8 @@ func newMeter(tb testing.TB, check func(work) error) *meter {
 }
 
 // execute runs a call as a program, and returns its reply.
-func (m *meter) execute(cmd *engine.Command, args []string, db engine.Database) resp.Reply {
-	call, rejection := engine.NewCall(cmd, args, db)
+func (m *meter) execute(cmd *executor.Command, args []string, db executor.Database) resp.Reply {
+	call, rejection := executor.NewCall(cmd, args, db)
 	if rejection != nil {
 		return rejection
 	}
@@ -121,13 +122,13 @@ func (m *meter) execute(cmd *engine.Command, args []string, db engine.Database) 
 }
 
 // measure calls run inside a program that declares keys, and then undoes that program.
-func (m *meter) measure(keys []string, db engine.Database, run func(*engine.Call) resp.Reply) (w work) {
-	probe := &engine.Command{IsScript: true, Keys: func([]string) []string { return keys }}
-	probe.Run = func(c *engine.Call) resp.Reply {
+func (m *meter) measure(keys []string, db executor.Database, run func(*executor.Call) resp.Reply) (w work) {
+	probe := &executor.Command{IsScript: true, Keys: func([]string) []string { return keys }}
+	probe.Run = func(c *executor.Call) resp.Reply {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 
-		itemBytes := c.ItemMemory()
+		itemBytes := engine.ItemMemory(c)
 		before := m.memStats()
 		start := threadTime()
 		reply := run(c)
@@ -140,9 +141,9 @@ func (m *meter) measure(keys []string, db engine.Database, run func(*engine.Call
 			allocations:    int64(after.Mallocs - before.Mallocs),
 			allocatedBytes: int64(after.TotalAlloc - before.TotalAlloc),
 			cpuTime:        cpuTime,
-			itemBytes:      c.ItemMemory() - itemBytes,
+			itemBytes:      engine.ItemMemory(c) - itemBytes,
 		}
-		w.steps, w.bytes = c.Charged()
+		w.steps, w.bytes = engine.Charged(c)
 		if m.weighs && w.err == nil {
 			w.retainedBytes = int64(after.HeapAlloc) - int64(before.HeapAlloc)
 		}
@@ -208,10 +209,10 @@ func (patientClient) AdmitsReply(int) bool    { return true }
 // real INFO.
 type busyHost struct{}
 
-func (busyHost) Info(engine.Database, []string, bool) (string, error) { return "", nil }
-func (busyHost) Subscribers(presence.Record) int                      { return 1 }
+func (busyHost) Info(executor.Database, []string, bool) (string, error) { return "", nil }
+func (busyHost) Subscribers(presence.Record) int                        { return 1 }
 
-func (busyHost) Settings(engine.Database) map[string]string {
+func (busyHost) Settings(executor.Database) map[string]string {
 	return map[string]string{"maxmemory": "0", "maxmemory-policy": "noeviction", "notify-keyspace-events": ""}
 }
 

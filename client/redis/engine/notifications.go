@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
 )
@@ -78,14 +79,14 @@ func (c EventClasses) notifications(entry *kv.Entry, events string) iter.Seq2[st
 		events = ""
 	case events != "":
 	case entry.Deleted():
-		events = Events(deleteEvents[entry.Cause])
+		events = executor.Events(deleteEvents[entry.Cause])
 	default:
-		events = Events(writeEvents[collection.TypeOf(entry.Key, entry.Value)])
+		events = executor.Events(writeEvents[collection.TypeOf(entry.Key, entry.Value)])
 	}
 
 	return func(yield func(channel, payload string) bool) {
-		database := databaseOf(entry.Key)
-		name := database.nameOf(entry.Key)
+		database := executor.DatabaseOf(entry.Key)
+		name := database.NameOf(entry.Key)
 		suffix := "@" + strconv.Itoa(int(database)) + "__:"
 
 		for _, event := range []keyevent.Event(events) {
@@ -139,7 +140,7 @@ func selectsEvent(name string, events iter.Seq[keyevent.Event]) (pattern string,
 	}
 
 	for event := range events {
-		if MatchGlob(pattern, event.String()) {
+		if executor.MatchGlob(pattern, event.String()) {
 			return pattern, true
 		}
 	}
@@ -160,7 +161,7 @@ func (c *Conn) Notifications(ctx context.Context) (EventClasses, error) {
 	if err != nil {
 		return "", err
 	}
-	return storedClasses(notificationsRead.parse(res.Op(0)).value.Text), nil
+	return storedClasses(notificationsRead.parse(res.Op(0)).Value.Text), nil
 }
 
 // SetNotifications changes the [NotificationsSetting] for all proxies of the map. Libraries set it at every start, so the
@@ -175,7 +176,7 @@ func (c *Conn) SetNotifications(ctx context.Context, classes EventClasses) error
 		return err
 	}
 
-	op := PutOp(redisformat.NotificationsKey, string(classes), 0)
+	op := executor.PutOp(redisformat.NotificationsKey, string(classes), 0)
 	if classes == "" {
 		op = kv.Op{Kind: kv.OpDelete, Key: redisformat.NotificationsKey}
 	}

@@ -10,12 +10,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -96,14 +96,14 @@ func TestNotifications_KeepEachEventOfSharedCommit(t *testing.T) {
 
 func TestNotifications_AreLimitedForOneKeyAndCommit(t *testing.T) {
 	testsize.FullOnly(t)
-	for _, count := range []int{engine.MaxItemEvents - 1, engine.MaxItemEvents, engine.MaxItemEvents + 1} {
+	for _, count := range []int{executor.MaxItemEvents - 1, executor.MaxItemEvents, executor.MaxItemEvents + 1} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			events, c := listenToEvents(f), f.Connect()
 			c.Do("CONFIG SET notify-keyspace-events EA")
 
 			c.Call("EVAL", "for i = 2, ARGV[1] do redis.call('incr', 'n') end redis.call('append', 'n', 0)", "0", fmt.Sprint(count))
 			got := strings.Split(events(), ", ")
-			require.Len(f.T, got, min(count, engine.MaxItemEvents))
+			require.Len(f.T, got, min(count, executor.MaxItemEvents))
 			require.Equal(f.T, "event@0:append n", got[len(got)-1])
 		})
 	}
@@ -142,7 +142,7 @@ func TestNotifications_ReportEvictionsAndOtherProtocols(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		events, c := listenToEvents(f), f.Connect()
 		c.Do("CONFIG SET notify-keyspace-events Ege", "SELECT 1")
-		f.Write(engine.PutOp(redisformat.CacheKey(1), "1500", 0), engine.PutOp("a/1", "v", 0), engine.PutOp("a/2", "v", 0))
+		f.Write(executor.PutOp(redisformat.CacheKey(1), "1500", 0), executor.PutOp("a/1", "v", 0), executor.PutOp("a/2", "v", 0))
 
 		c.Call("SET", "old", blob(1000))
 		c.Call("SET", "new", blob(1000))
@@ -198,7 +198,7 @@ func TestNotifications_CoverLargeCommit(t *testing.T) {
 		var puts []kv.Op
 		var want []string
 		for i := range keys {
-			puts = append(puts, engine.PutOp(fmt.Sprintf("k%04d", i), "v", 0))
+			puts = append(puts, executor.PutOp(fmt.Sprintf("k%04d", i), "v", 0))
 			want = append(want, fmt.Sprintf("event@0:del k%04d", i))
 		}
 		f.Write(puts...)

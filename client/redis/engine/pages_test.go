@@ -20,6 +20,7 @@ import (
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -120,7 +121,7 @@ func TestSweeper_SparesRenamedCollection(t *testing.T) {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			c := f.AddProxy(0).Connect()
 			fill(c, "RPUSH", "a", 500)
-			f.Write(engine.PutOp(redisformat.DatabaseFolder(0).OwnerPrefix(), "stray", 0))
+			f.Write(executor.PutOp(redisformat.DatabaseFolder(0).OwnerPrefix(), "stray", 0))
 
 			commands := []string{"PING", "RENAME a b", "RENAME b " + finalName}
 			f.Intercept(func(context.Context, *kv.Txn) error {
@@ -312,7 +313,7 @@ func TestPop_BeyondReplyLimitChangesNothing(t *testing.T) {
 			c.Call("RPUSH", "q", strings.Repeat("x", 1<<20))
 		}
 
-		require.Equal(f.T, "-"+engine.ErrProgramTooLarge.Error(), c.Do("LPOP q 17"))
+		require.Equal(f.T, "-"+executor.ErrProgramTooLarge.Error(), c.Do("LPOP q 17"))
 		require.Greater(f.T, len(c.Do("LPOP q 16")), 16<<20)
 		requireWhole(f, "q", 1)
 	})
@@ -349,9 +350,9 @@ func TestStream_TrimsMillionEntriesInOneCommit(t *testing.T) {
 
 		key := redisformat.DatabaseFolder(15).KeyPrefix() + "s"
 		change := stream.Encode(key, collection.DefaultGeometry, 1)
-		puts := append([]kv.Op{engine.PutOp(key, change.Root, 0)}, change.Ops...)
+		puts := append([]kv.Op{executor.PutOp(key, change.Root, 0)}, change.Ops...)
 		for i, page := range change.Pages {
-			puts = append(puts, engine.PutOp(change.Scope.PageKey(change.Name(i)), page, 0))
+			puts = append(puts, executor.PutOp(change.Scope.PageKey(change.Name(i)), page, 0))
 		}
 		for chunk := range slices.Chunk(puts, 5000) {
 			f.Write(chunk...)

@@ -5,12 +5,11 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/wake"
 )
@@ -21,10 +20,6 @@ import (
 // rounds of its own.
 
 const (
-	// An idle consumer is updated once in each seenInterval, whichever proxies it polls through. The intervals are aligned
-	// with the clock, so that all consumers fall due together. Their updates then share commits, and blocked readers do not
-	// wake each other in turn.
-	seenInterval = 20 * time.Second
 	// maxNotedPolls limits the consumers that wait for an update. Any other is noted at its next poll.
 	maxNotedPolls = 4096
 
@@ -35,64 +30,34 @@ const (
 	pollFailurePause = 5 * time.Second
 )
 
-// poll identifies a consumer that has found nothing.
-type poll struct {
-	database             Database
-	key, group, consumer string
-}
-
 // pollSet holds the polls that have yet to be recorded. It is safe for concurrent use.
 type pollSet struct {
 	added wake.Notifier
 
 	mu    sync.Mutex // guards polls
-	polls map[poll]bool
+	polls map[executor.Poll]bool
 }
 
-func (s *pollSet) add(p poll) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.polls) < maxNotedPolls {
-		s.polls[p] = true
-		s.added.Notify()
+func (s *pollSet) add(polls ...executor.Poll) {
+	for _, p := range polls {
+		s.mu.Lock()
+		if len(s.polls) < maxNotedPolls {
+			s.polls[p] = true
+			s.added.Notify()
+		}
+		s.mu.Unlock()
 	}
 }
 
-func (s *pollSet) take() map[poll]bool {
+func (s *pollSet) take() map[executor.Poll]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	polls := s.polls
-	s.polls = map[poll]bool{}
+	s.polls = map[executor.Poll]bool{}
 	return polls
 }
 
-// NotePoll reports that a consumer has found nothing in g, a group of the ith key. It writes nothing, and may be repeated.
-func (c *Call) NotePoll(i int, g collection.Group, name string) {
-	if _, isDue := dueConsumer(c, g, name); isDue && !c.IsTrial() {
-		// The names may be parts of a script's large strings.
-		p := poll{c.database, strings.Clone(c.Items[i].Key), strings.Clone(g.Name), strings.Clone(name)}
-		c.execution.round.engine.polls.add(p)
-	}
-}
-
-// dueConsumer returns a consumer, and reports whether it exists and needs an update. One that was seen in the future does
-// not, or two proxies with different clocks would overwrite each other's time at every poll.
-func dueConsumer(c *Call, g collection.Group, name string) (_ collection.Consumer, isDue bool) {
-	consumer, exists := g.Consumer(name)
-	return consumer, exists && consumer.SeenAt < c.Now().Truncate(seenInterval).UnixMilli()
-}
-
-// record is the [Command.Run] that updates p's consumer, unless it has been deleted or updated since the poll.
-func (p poll) record(c *Call) resp.Reply {
-	g := collection.Group{Stream: c.OpenStream(0), Name: p.group}
-	if consumer, isDue := dueConsumer(c, g, p.consumer); isDue {
-		consumer.SeenAt = c.Now().UnixMilli()
-		g.SetConsumer(consumer)
-	}
-	return nil
-}
-
-// RecordPolls updates the consumers of [Call.NotePoll] until ctx is done. It reports no errors, because a consumer that it
+// RecordPolls updates the consumers of [executor.Call.NotePoll] until ctx is done. It reports no errors, because a consumer that it
 // could not update is noted again at its next poll.
 func (e *Engine) RecordPolls(ctx context.Context) {
 	for {
@@ -117,10 +82,9 @@ func (e *Engine) recordNotedPolls(ctx context.Context) (ok bool) {
 	}
 
 	client := impatient{deadline: time.Now().Add(maxPollPassTime)}
-	polls := map[*batch]poll{}
+	polls := map[*batch]executor.Poll{}
 	for p := range e.polls.take() {
-		call := Call{Command: &Command{Run: p.record}, database: p.database, keys: []string{p.key}}
-		b := &batch{ctx: ctx, client: client, programs: []*Program{NewProgram(call, nil)}, done: make(chan struct{})}
+		b := &batch{ctx: ctx, client: client, programs: []*Program{NewProgram(p.Call(), nil)}, done: make(chan struct{})}
 
 		// The first conflict is often with another proxy's update of the same consumer, which leaves nothing to do.
 		// A reservation and its release would then triple the commits.

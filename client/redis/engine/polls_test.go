@@ -18,6 +18,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 )
 
 const emptyPoll = "XREADGROUP GROUP g w STREAMS s >"
@@ -103,7 +104,7 @@ func TestPolls_CommitThreeTimesPerMinute(t *testing.T) {
 			workers.Go(func() {
 				for end := time.Now().Add(minutes * time.Minute); time.Now().Before(end); {
 					worker.Run("XREADGROUP GROUP g w BLOCK 1000 STREAMS s > => nil")
-					requireIdleBelow(worker, engine.SeenInterval+2*time.Second)
+					requireIdleBelow(worker, executor.SeenInterval+2*time.Second)
 				}
 			})
 		}
@@ -169,7 +170,7 @@ func TestPolls_AreUnaffectedByFailingUpdate(t *testing.T) {
 		"full disk":         failWrites(0, problem.DiskFull),
 		"read-only login":   failWrites(0, problem.Forbidden),
 		"too few replicas":  failWrites(redistest.Timeout, problem.TooFewReplicas),
-		"write lock":        func(f *redistest.Fixture) { f.Write(engine.PutOp(redisformat.LockKey, "", 60_000)) },
+		"write lock":        func(f *redistest.Fixture) { f.Write(executor.PutOp(redisformat.LockKey, "", 60_000)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			redistest.Run(t, func(f *redistest.Fixture) {

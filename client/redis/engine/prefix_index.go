@@ -8,6 +8,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
 )
 
 const (
@@ -79,15 +80,15 @@ func (p *prefixIndex) covers(key string) bool { return p.deepest(key).children =
 
 // load returns the leaf that covers key, and reads it if necessary. It returns nil if the key must be read singly, or if
 // x has failed.
-func (p *prefixIndex) load(x *execution, db Database, key string, withValues bool) *prefixNode {
+func (p *prefixIndex) load(x *execution, db executor.Database, key string, withValues bool) *prefixNode {
 	n := p.deepest(key)
 	for n.children != nil {
-		if n.prefix == key || !p.hasSpaceForKeys() || x.err != nil {
+		if n.prefix == key || !p.hasSpaceForKeys() || x.Err() != nil {
 			return nil
 		}
 
 		child := &prefixNode{prefix: strings.Clone(key[:len(n.prefix)+1])}
-		coversInternalKeys := len(child.prefix) < len(db.keyPrefix()) ||
+		coversInternalKeys := len(child.prefix) < len(db.KeyPrefix()) ||
 			strings.HasPrefix(redisformat.ReservedPrefix, child.prefix)
 		if coversInternalKeys || !p.readLeaf(x, child, withValues) {
 			child.children = map[byte]*prefixNode{}
@@ -181,7 +182,7 @@ func (p *prefixIndex) isDeleted(key string) bool {
 // readSnapshotPage reads the first page of a range at the snapshot's revision. It returns nil if that fails x.
 func (x *execution) readSnapshotPage(key, end string, withValues bool) (page *kv.RangeResult) {
 	r := x.round
-	request := &kv.RangeRequest{Map: r.mapID, Key: key, End: end, At: r.snapshot.revision, KeysOnly: !withValues}
+	request := &kv.RangeRequest{Map: r.mapID, Key: key, End: end, At: r.Revision, KeysOnly: !withValues}
 	x.readLate(func() error {
 		return r.snapshot.useCluster(func(ctx context.Context) (err error) {
 			page, err = r.engine.options.Service.Range(ctx, request)
@@ -197,7 +198,7 @@ func (x *execution) readSnapshotPage(key, end string, withValues bool) (page *kv
 
 // addIndex makes t validate the prefixes that a wide program has read, and apply its deletions there.
 func (r *round) addIndex(t *kv.Txn) {
-	itemKeys := slices.Sorted(maps.Keys(r.snapshot.items))
+	itemKeys := slices.Sorted(maps.Keys(r.Items))
 	var runs [][]indexEntry
 	for _, leaf := range r.index.leaves {
 		t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))

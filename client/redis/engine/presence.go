@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 )
 
@@ -21,13 +22,9 @@ func (c *Conn) Peers(ctx context.Context) (*presence.Peers, error) {
 	return c.engine.peers.Load(res.Op(0).Entries, read)
 }
 
-// Peers returns the records of the other proxies, as of the round's snapshot or later. They are not part of the read set,
-// so a new subscriber causes no conflict. The command must have set [Command.UsesPeers].
-func (c *Call) Peers() *presence.Peers {
-	return c.execution.round.snapshot.loadPeers().WithMeter(func() { c.execution.spendOrRaise(recordSteps) })
-}
-
-func (s *snapshot) loadPeers() *presence.Peers {
+// Peers implements [executor.Source]. The records are as of the round's snapshot or later.
+func (x *execution) Peers() *presence.Peers {
+	s := &x.round.snapshot
 	if s.peers != nil {
 		return s.peers
 	}
@@ -41,9 +38,9 @@ func (s *snapshot) loadPeers() *presence.Peers {
 	return s.peers
 }
 
-// mayUsePeers reports whether one of the chosen programs may call [Call.Peers].
+// mayUsePeers reports whether one of the chosen programs may call [executor.Call.Peers].
 func (b *batch) mayUsePeers() bool {
 	return slices.ContainsFunc(b.programs[:b.chosen], func(p *Program) bool {
-		return slices.ContainsFunc(p.Calls, func(c Call) bool { return c.Command.UsesPeers || c.Command.IsScript })
+		return slices.ContainsFunc(p.Calls, func(c executor.Call) bool { return c.Command.UsesPeers || c.Command.IsScript })
 	})
 }

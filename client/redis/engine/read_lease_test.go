@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/fakemap"
 )
 
@@ -48,7 +48,7 @@ func TestReadLease_AffectsOnlyReads(t *testing.T) {
 func TestReadLease_CannotStarveWriterWithoutEffect(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
-			f.Write(engine.PutOp("hot", "", 0))
+			f.Write(executor.PutOp("hot", "", 0))
 			return nil
 		})
 		require.Equal(f.T, "0", f.Connect().Do("PERSIST hot"))

@@ -5,6 +5,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
 
@@ -28,22 +29,22 @@ func (u *roundUsage) isAtLimit() bool {
 }
 
 // charge counts an execution that has succeeded with these accesses.
-func (u *roundUsage) charge(x *execution, accesses []itemAccess) {
+func (u *roundUsage) charge(x *execution, accesses []executor.Access) {
 	u.replyBytes += resp.ReplyBytes(x.program.Reply)
-	u.writtenBytes += int(max(0, x.written))
+	u.writtenBytes += int(max(0, x.Written))
 	for _, access := range accesses {
-		u.writtenBytes += access.overhead()
+		u.writtenBytes += overhead(access)
 	}
 }
 
-// overhead estimates the bytes that a write adds to the commit or the undo log, beyond what [execution.written] counts.
-func (a itemAccess) overhead() int {
-	if a.item.writes == a.before().writes {
+// overhead estimates the bytes that a write adds to the commit or the undo log, beyond what [executor.Usage.Written] counts.
+func overhead(a executor.Access) int {
+	if !a.IsWrite() {
 		return 0
 	}
 
-	bytes := kv.EntryCost + len(a.item.Key) + len(a.before().newValue.Text)
-	if c := a.item.Collection(); c != nil && a.before().writes == 0 {
+	bytes := kv.EntryCost + len(a.Item.Key) + len(a.Before().NewText())
+	if c := a.Item.Collection(); c != nil && a.Before().Writes() == 0 {
 		bytes += int(min(c.Bytes(), int64(collection.DefaultGeometry.InlineBytes)))
 	}
 	return bytes

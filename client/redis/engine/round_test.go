@@ -20,6 +20,7 @@ import (
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 )
 
 // strlenScript, followed by a key, is a reader that joins the writers' rounds.
@@ -68,7 +69,7 @@ func TestRound_CommitsProgramsTogether(t *testing.T) {
 // The reader and the second writer depend on the first one, so all three run again. The program on another key does not.
 func TestRound_RepeatsOnlyDependentPrograms(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.BeforeNextCommit(func() { f.Write(engine.PutOp("a", "100", 0)) })
+		f.BeforeNextCommit(func() { f.Write(executor.PutOp("a", "100", 0)) })
 		replies := inOneRound(f, incrementScript("a", "b"), incrementScript("other"), "GETEX a", incrementScript("c", "b"))
 		require.Equal(f.T, []string{"1", "1", `"101"`, "2"}, replies)
 		require.Equal(f.T, `["101" "2" "1" "1"]`, f.Connect().Do("MGET a b c other"))
@@ -85,8 +86,8 @@ func TestRound_OutlivesFirstConnection(t *testing.T) {
 
 func TestRound_DoesNotLoseConcurrentTouch(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp("a", "", 10_000))
-		f.BeforeNextCommit(func() { f.Write(engine.TouchOp("a", 90_000)) })
+		f.Write(executor.PutOp("a", "", 10_000))
+		f.BeforeNextCommit(func() { f.Write(executor.TouchOp("a", 90_000)) })
 		c := f.Connect()
 		require.Equal(f.T, "0", c.Do("EXPIRE a 50 GT"))
 		require.Equal(f.T, "90", c.Do("TTL a"))
@@ -105,7 +106,7 @@ func TestRound_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			n := strconv.FormatInt(f.Reads.Load(), 10)
-			f.Write(engine.PutOp("a", n, 0), engine.PutOp("b", n, 0))
+			f.Write(executor.PutOp("a", n, 0), executor.PutOp("b", n, 0))
 			return nil
 		})
 		require.Equal(f.T, `["4" "4"]`, f.Connect().Do(`EVAL "return {redis.call('get', 'a'), redis.call('get', 'b')}" 1 a`))
@@ -116,7 +117,7 @@ func TestRound_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 func TestRound_ServesReaderFromSnapshot(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
-			f.Write(engine.PutOp("hot", "abc", 0))
+			f.Write(executor.PutOp("hot", "abc", 0))
 			return nil
 		})
 		replies := inOneRound(f, strlenScript+"hot", `EVAL "return redis.call('incr', 'undeclared')" 0`)
@@ -139,7 +140,7 @@ func TestRound_SplitsLargePrograms(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var commands []string
 		for i := range 8 {
-			f.Write(engine.PutOp(strconv.Itoa(i), strings.Repeat("v", kv.MaxValue), 0))
+			f.Write(executor.PutOp(strconv.Itoa(i), strings.Repeat("v", kv.MaxValue), 0))
 			commands = append(commands, fmt.Sprintf(`EVAL "return redis.call('setnx', KEYS[2], redis.call('get', KEYS[1]))" 2 %d copy%[1]d`, i))
 		}
 		require.Equal(f.T, strings.Fields("1 1 1 1 1 1 1 1"), inOneRound(f, commands...))
@@ -151,7 +152,7 @@ func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.SetLatency(20 * time.Millisecond)
 		f.Intercept(func(context.Context, *kv.Txn) error {
-			f.Write(engine.PutOp("hot", "0", 0))
+			f.Write(executor.PutOp("hot", "0", 0))
 			return nil
 		})
 		starved := f.Connect().DoAsync(incrementScript("hot"))
@@ -168,7 +169,7 @@ func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 func TestCommitter_SeparatesBystanderFromStarvedProgram(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
-			f.Write(engine.PutOp("hot", "0", 0))
+			f.Write(executor.PutOp("hot", "0", 0))
 			return nil
 		})
 		replies := inOneRound(f, incrementScript("hot", "shared"), incrementScript("shared"))
@@ -207,7 +208,7 @@ func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
 // The reservation's proxy has died. Only Redis writes to that key wait, and only until it expires.
 func TestReservation_DelaysOnlyWritesToItsKey(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()), engine.PutOp(engine.ReservationKey("other", "0"), "", 0))
+		f.Write(executor.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()), executor.PutOp(engine.ReservationKey("other", "0"), "", 0))
 		start := time.Now()
 		simple, script := f.Connect().DoAsync("INCR hot"), f.Connect().DoAsync(incrementScript("hot"), incrementScript("next"))
 
@@ -242,7 +243,7 @@ func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if reservations(f) == 0 {
-				f.Write(engine.PutOp("hot", "0", 0))
+				f.Write(executor.PutOp("hot", "0", 0))
 			}
 			return rejectHugeWrite(t)
 		})
@@ -254,10 +255,10 @@ func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 // The cluster rejects another program's write while a batch waits for its turn. The batch must still be able to reserve.
 func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()))
+		f.Write(executor.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()))
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if reservations(f) == 0 {
-				f.Write(engine.PutOp("hot", "0", 0))
+				f.Write(executor.PutOp("hot", "0", 0))
 			}
 			return rejectHugeWrite(t)
 		})
@@ -268,7 +269,7 @@ func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
 func TestReservation_StopsCommitInFlight(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.BeforeNextCommit(func() {
-			f.Write(engine.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()))
+			f.Write(executor.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()))
 		})
 		start := time.Now()
 		require.Equal(f.T, "1", f.Connect().Do(incrementScript("hot")))
@@ -282,7 +283,7 @@ func TestReservation_IsSharedWithinRound(t *testing.T) {
 		var younger <-chan string
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && reservations(f) == 0 {
-				f.Write(engine.PutOp("hot", "0", 0))
+				f.Write(executor.PutOp("hot", "0", 0))
 				if f.Commits.Load() == 1 { // This commit will reserve the key.
 					younger = f.Connect().DoAsync(incrementScript("hot"))
 					synctest.Wait()
@@ -327,7 +328,7 @@ func TestReservation_DoesNotFailProgramOnFullMap(t *testing.T) {
 				return problem.Errorf(problem.OutOfMemory, "map is full")
 			}
 			if f.Commits.Load() < 5 {
-				f.Write(engine.PutOp("hot", "0", 0))
+				f.Write(executor.PutOp("hot", "0", 0))
 			}
 			return nil
 		})
@@ -342,7 +343,7 @@ func TestProgram_KeepsDeadlineThatItStoresAgain(t *testing.T) {
 		"redis.call('pexpire', 'a', redis.call('pttl', 'a'))",
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
-			f.Write(engine.PutOp("a", "1", 5000))
+			f.Write(executor.PutOp("a", "1", 5000))
 			f.SetLatency(250 * time.Millisecond)
 			c := f.Connect()
 			require.Equal(f.T, "nil", c.Call("EVAL", script, "1", "a"))
@@ -366,7 +367,7 @@ func TestProgram_ReadsOnlyValuesThatItNeeds(t *testing.T) {
 	} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			for key := range strings.FieldsSeq(keys) {
-				f.Write(engine.PutOp(key, strings.Repeat("v", 1<<20), 0))
+				f.Write(executor.PutOp(key, strings.Repeat("v", 1<<20), 0))
 			}
 			require.Equal(f.T, "OK; QUEUED; ["+want+"]", f.Connect().Do("MULTI", command, "EXEC"))
 			require.Less(f.T, f.BytesRead.Load(), int64(10<<10), command)
@@ -377,7 +378,7 @@ func TestProgram_ReadsOnlyValuesThatItNeeds(t *testing.T) {
 // The key is deleted between the read of its existence and that of its value.
 func TestProgram_ValidatesValueThatItReadLater(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp("a", "1", 0))
+		f.Write(executor.PutOp("a", "1", 0))
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			if f.Reads.Load() == 3 {
 				f.Write(kv.Op{Kind: kv.OpDelete, Key: "a"})
@@ -393,7 +394,7 @@ func TestPipeline_ReadsValuesOnce(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var commands []string
 		for i := range count {
-			f.Write(engine.PutOp(strconv.Itoa(i), strings.Repeat("v", size), 0))
+			f.Write(executor.PutOp(strconv.Itoa(i), strings.Repeat("v", size), 0))
 			commands = append(commands, fmt.Sprint("GETEX ", i))
 		}
 		require.NotContains(f.T, f.Connect().Do(commands...), "-")
@@ -431,7 +432,7 @@ func TestOutage_DoesNotCountAsContention(t *testing.T) {
 			if t.Writes() && commits < 2 {
 				time.Sleep(time.Duration(commits) * 15 * time.Second)
 				commits++
-				f.Write(engine.PutOp("a", strconv.Itoa(commits), 0))
+				f.Write(executor.PutOp("a", strconv.Itoa(commits), 0))
 			}
 			return nil
 		})
@@ -444,7 +445,7 @@ func TestRound_DoesNotDelayConnectionThatStartedIt(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.SetLatency(time.Millisecond)
 		f.Intercept(func(_ context.Context, txn *kv.Txn) error {
-			f.Write(engine.PutOp("hot", "", 0))
+			f.Write(executor.PutOp("hot", "", 0))
 			if txn.Writes() {
 				time.Sleep(5 * time.Second)
 			}

@@ -13,6 +13,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 )
 
 // A script that exceeds a limit is undone, even if it catches errors. The programs around it are not.
@@ -21,16 +22,16 @@ func TestScript_FailsAloneAtLimit(t *testing.T) {
 		script string
 		want   error
 	}{
-		"work":       {"while true do pcall(function() while true do end end) end", engine.ErrTooMuchWork},
-		"reply":      {"local t = {} for i = 1, 20 do t = {t, t} end return t", engine.ErrProgramTooLarge},
-		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", engine.ErrTooMuchWork},
-		"pattern":    {"redis.call('keys', ('a'):rep(2049))", engine.CheckPattern(strings.Repeat("a", 2049))},
+		"work":       {"while true do pcall(function() while true do end end) end", executor.ErrTooMuchWork},
+		"reply":      {"local t = {} for i = 1, 20 do t = {t, t} end return t", executor.ErrProgramTooLarge},
+		"slow reply": {"local e, t = {err = string.char(10):rep(1e6)}, {}; for i = 1, 1e4 do t[i] = e end; return t", executor.ErrTooMuchWork},
+		"pattern":    {"redis.call('keys', ('a'):rep(2049))", executor.CheckPattern(strings.Repeat("a", 2049))},
 		"memory": {"pcall(string.rep, 'a', 1e9)", errors.New(
 			"LIMIT the script needs over an eighth of the proxy's --memory: nothing was applied; raise --memory")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := redistest.New(t)
-			if errors.Is(test.want, engine.ErrTooMuchWork) {
+			if errors.Is(test.want, executor.ErrTooMuchWork) {
 				f.Engine.SetMaxSteps(1e7)
 			}
 
@@ -79,7 +80,7 @@ func TestListing_LetsScriptDeleteMatches(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		var puts []kv.Op
 		for i := range 50_000 {
-			puts = append(puts, engine.PutOp(fmt.Sprintf("wp:%d:%d", i, i%10), "", 0))
+			puts = append(puts, executor.PutOp(fmt.Sprintf("wp:%d:%d", i, i%10), "", 0))
 		}
 		f.Write(puts...)
 
@@ -95,7 +96,7 @@ func TestScript_LimitsReadsUnlessItWrites(t *testing.T) {
 	const reader = `EVAL "for i = 1, ARGV[1] do assert(select(2, pcall(redis.call, 'get', 'k' .. i))) end" 0 `
 	redistest.Run(t, func(f *redistest.Fixture) {
 		for i := range 10001 {
-			f.Write(engine.PutOp(fmt.Sprint("k", i+1), "", 0))
+			f.Write(executor.PutOp(fmt.Sprint("k", i+1), "", 0))
 		}
 		require.Equal(f.T, "nil", f.Connect().Do(reader+"10000"))
 		require.Equal(f.T, "1; -"+engine.ErrTooManyReads.Error()+"; 2", f.Connect().Do("INCR a", reader+"10001", "INCR a"))
@@ -117,7 +118,7 @@ func TestScript_ThatOnlyReadsCannotStarve(t *testing.T) {
 		beforeEachRequest(f, func() {
 			id++
 			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("job", id-1)},
-				engine.PutOp(fmt.Sprint("job", id), fmt.Sprint(id), 60_000), engine.PutOp("latest", fmt.Sprint(id), 0))
+				executor.PutOp(fmt.Sprint("job", id), fmt.Sprint(id), 60_000), executor.PutOp("latest", fmt.Sprint(id), 0))
 		})
 
 		const script = `local id = redis.call('get', KEYS[1]); return redis.call('get', 'job' .. id) == id`
@@ -131,7 +132,7 @@ func TestScript_PinnedReaderListsItsSnapshot(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		name := 0
 		beforeEachRequest(f, func() {
-			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("k:", name)}, engine.PutOp(fmt.Sprint("k:", name+1), "v", 0))
+			f.Write(kv.Op{Kind: kv.OpDelete, Key: fmt.Sprint("k:", name)}, executor.PutOp(fmt.Sprint("k:", name+1), "v", 0))
 			name++
 		})
 

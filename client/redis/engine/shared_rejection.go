@@ -5,6 +5,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
 )
 
 // sharedRejection lets the programs of one pipeline share a full map's rejection.
@@ -62,26 +63,26 @@ func (r *sharedRejection) onExecution(d demand) error {
 }
 
 // demandOf returns the demand of p's latest execution, which has made these accesses.
-func demandOf(p *Program, accesses []itemAccess) demand {
+func demandOf(p *Program, accesses []executor.Access) demand {
 	if p.isWide() { // Its deletions are in the index, not among the accesses.
 		return demand{writes: true}
 	}
 
 	d := demand{reserveShare: reserveShareOf(accesses)}
 	for _, a := range accesses {
-		it := a.item
-		if it.writes == a.before().writes {
+		it := a.Item
+		if !a.IsWrite() {
 			continue
 		}
 
 		// Pops, taken jobs and messages may use the whole reserve, and a cache evicts a large value instead of rejecting it.
-		isExempt := p.pops || p.storesJob || p.large.isWriting || strings.HasPrefix(it.Key, redisformat.MessagePrefix)
-		if a.before().Exists || !it.Exists || isExempt {
+		isExempt := p.Pops || p.storesJob || p.WritesLarge || strings.HasPrefix(it.Key, redisformat.MessagePrefix)
+		if a.Before().Exists || !it.Exists || isExempt {
 			return demand{writes: true}
 		}
 
 		d.writes = true
-		d.createdBytes += int64(kv.EntryCost + len(it.Key) + len(it.newValue.Text))
+		d.createdBytes += int64(kv.EntryCost + len(it.Key) + len(it.NewText()))
 		if c := it.Collection(); c != nil {
 			d.createdBytes += c.Bytes()
 		}

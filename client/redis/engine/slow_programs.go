@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
@@ -27,8 +28,8 @@ const longSteps = int64(maxRoundTime / time.Nanosecond)
 
 // Cost describes how long a program has kept the proxy's other programs waiting.
 type Cost struct {
-	Time    time.Duration // over all its executions; 0 for a program that does little work
-	Slowest *Call         // the call that took the longest; nil if none has run
+	Time    time.Duration  // over all its executions; 0 for a program that does little work
+	Slowest *executor.Call // the call that took the longest; nil if none has run
 }
 
 // timing holds the measurements of an execution.
@@ -40,7 +41,7 @@ type timing struct {
 }
 
 // finishCall records that a call of the program has returned.
-func (x *execution) finishCall(c *Call) {
+func (x *execution) finishCall(c *executor.Call) {
 	took := time.Since(x.started) - x.elapsed
 	x.elapsed += took
 	if took >= x.longestCall {
@@ -52,11 +53,11 @@ func (x *execution) finishCall(c *Call) {
 // chargeTime adds a finished execution to its program's cost. It omits the longest read, in which a failover would fall.
 func (x *execution) chargeTime() {
 	x.round.timer.exclude(x.elapsed)
-	if x.steps >= costlySteps || x.lateReads >= costlyReads {
+	if x.Steps >= costlySteps || x.Reads >= costlyReads {
 		x.program.Cost.Time += x.elapsed - x.longestRead
 	}
-	x.program.isLong = x.steps >= longSteps
-	x.program.isCostly = x.program.isWide() || int64(x.bytes)+x.written >= costlyBytes
+	x.program.isLong = x.Steps >= longSteps
+	x.program.isCostly = x.program.isWide() || int64(x.Bytes)+x.Written >= costlyBytes
 }
 
 // transferTimer measures the time that a round spends outside its programs.

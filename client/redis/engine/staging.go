@@ -5,6 +5,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/transport/routing"
 )
 
@@ -42,9 +43,9 @@ func (s *stagedPages) addChanges(t *kv.Txn, changes []*collection.Change) error 
 
 		scope := change.Scope
 		t.If = append(t.If, kv.Exists(scope.GuardKey()))
-		t.Then = append(t.Then, OpsFor(kv.OpDelete, []string{scope.GuardKey(), scope.OwnerKey()})...)
+		t.Then = append(t.Then, executor.OpsFor(kv.OpDelete, []string{scope.GuardKey(), scope.OwnerKey()})...)
 		if isGuarded, err := s.stage(scope, staged, validation); !isGuarded {
-			t.Then = OpsFor(kv.OpDelete, []string{scope.GuardKey()}) // It cannot commit, but still reserves its keys.
+			t.Then = executor.OpsFor(kv.OpDelete, []string{scope.GuardKey()}) // It cannot commit, but still reserves its keys.
 			return err
 		}
 	}
@@ -66,7 +67,7 @@ func splitPages(change *collection.Change) (full [][]kv.Op, rest []kv.Op) {
 		}
 
 		key := change.Scope.PageKey(change.Name(i))
-		rest = append(rest, PutOp(key, value, 0))
+		rest = append(rest, executor.PutOp(key, value, 0))
 		bytes += kv.EntryCost + len(key) + len(value)
 	}
 	return full, rest
@@ -77,7 +78,7 @@ func splitPages(change *collection.Change) (full [][]kv.Op, rest []kv.Op) {
 func (s *stagedPages) stage(scope collection.Scope, puts [][]kv.Op, validation []kv.Cond) (isGuarded bool, _ error) {
 	renewals := scope.GuardOps()
 	for _, earlier := range s.scopes {
-		renewals = append(renewals, ConditionalOp(kv.Exists(earlier.GuardKey()), earlier.GuardOps()...))
+		renewals = append(renewals, executor.ConditionalOp(kv.Exists(earlier.GuardKey()), earlier.GuardOps()...))
 	}
 
 	conditions := validation
@@ -105,5 +106,5 @@ func (s *stagedPages) discard() {
 
 func discardOp(scope collection.Scope) kv.Op {
 	guard := scope.GuardKey()
-	return ConditionalOp(kv.Exists(guard), append(scope.DeleteOps(), kv.Op{Kind: kv.OpDelete, Key: guard})...)
+	return executor.ConditionalOp(kv.Exists(guard), append(scope.DeleteOps(), kv.Op{Kind: kv.OpDelete, Key: guard})...)
 }

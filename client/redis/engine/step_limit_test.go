@@ -11,9 +11,10 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/redis/executor"
 )
 
-var replyTooMuchWork = "-" + engine.ErrTooMuchWork.Error()
+var replyTooMuchWork = "-" + executor.ErrTooMuchWork.Error()
 
 func TestWork_LimitsTransaction(t *testing.T) {
 	for spare, want := range map[int64]string{-1: replyTooMuchWork + "; nil", 0: `[1 1]; "1"`, 1: `[1 1]; "1"`} {
@@ -205,7 +206,7 @@ func TestWork_CountsFetchedPages(t *testing.T) {
 func TestWork_EndsListing(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		for i := range 100 {
-			f.Write(engine.PutOp(strconv.Itoa(i), blob(100_000), 0))
+			f.Write(executor.PutOp(strconv.Itoa(i), blob(100_000), 0))
 		}
 		f.Engine.SetMaxSteps(1e6)
 		var pages atomic.Int64

@@ -6,6 +6,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 )
 
 // Some libraries take a job with one command, and store it elsewhere with the next. Sidekiq's scheduler moves it from a sorted
@@ -36,7 +37,7 @@ type sizeChange struct {
 	recordsJob   bool // it has added to [celeryJobs], which uses another connection than the pop
 }
 
-func sizeChangeOf(accesses []itemAccess) (change sizeChange) {
+func sizeChangeOf(accesses []executor.Access) (change sizeChange) {
 	bytes := func(c *collection.Collection) int64 {
 		if c == nil {
 			return 0
@@ -45,12 +46,12 @@ func sizeChangeOf(accesses []itemAccess) (change sizeChange) {
 	}
 
 	for _, a := range accesses {
-		it := a.item
-		if it.writes == a.before().writes || !it.valueChanged {
+		it := a.Item
+		if !a.IsWrite() || !it.HasNewValue() {
 			continue
 		}
 
-		before, after := a.before().Collection(), it.Collection()
+		before, after := a.Before().Collection(), it.Collection()
 		switch growth := bytes(after) - bytes(before); {
 		case it.Exists && it.IsString():
 			change.storesString = true
@@ -82,10 +83,10 @@ func (a *allowance) apply(change sizeChange) (storesJob bool) {
 }
 
 // noteReserveUse lowers b's share of the reserve to that of p, which has made these accesses.
-func (b *batch) noteReserveUse(p *Program, accesses []itemAccess) {
-	p.storesJob = b.allowance.apply(sizeChangeOf(accesses)) && !p.pops
+func (b *batch) noteReserveUse(p *Program, accesses []executor.Access) {
+	p.storesJob = b.allowance.apply(sizeChangeOf(accesses)) && !p.Pops
 	p.allowanceLeft = b.allowance.bytes
-	if !p.pops && !p.storesJob {
+	if !p.Pops && !p.storesJob {
 		b.reserveShare = min(b.reserveShare, reserveShareOf(accesses))
 	}
 }

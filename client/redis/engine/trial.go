@@ -3,6 +3,8 @@ package engine
 import (
 	"errors"
 	"slices"
+
+	"understudy.example/pkg/redis/executor"
 )
 
 // Each undeclared key costs a script a round trip, and some scripts look up thousands. After readsBeforeTrial reads, the
@@ -27,53 +29,53 @@ var errTrialEnded = errors.New("the trial has reached its limit")
 type trial struct {
 	isAllowed bool
 	predicted []keyRead // each has a placeholder in the snapshot
-	maxSteps  int64
 }
-
-func (x *execution) isTrial() bool { return len(x.trial.predicted) > 0 }
 
 // runProgram executes p and sets its reply, after a trial if it needs one. It returns the execution that counts.
 func (r *round) runProgram(p *Program) *execution {
-	first, large := len(r.undo), p.large
+	first, large := len(r.Undo), p.large
 
-	// A pinned snapshot needs a request for each key in any case.
-	x := &execution{round: r, program: p, trial: trial{isAllowed: !r.snapshot.isPinned}}
-	p.Reply = x.run()
-	if !x.isTrial() {
+	x := r.newExecution(p)
+	x.trial.isAllowed = !r.snapshot.isPinned // A pinned snapshot needs a request for each key in any case.
+	x.run()
+	if !x.IsTrial {
 		return x
 	}
 
-	r.undo.rollBack(first)
+	r.Undo.RollBack(first)
 	p.large = large
 	for _, read := range x.trial.predicted {
-		delete(r.snapshot.items, read.key)
+		delete(r.Items, read.key)
 	}
 	r.snapshot.expected = append(x.trial.predicted, r.snapshot.expected...)
 
-	x = &execution{round: r, program: p, lateReads: readsBeforeTrial, keyReads: readsBeforeTrial, err: r.snapshot.err}
-	p.Reply = x.run()
+	x = r.newExecution(p)
+	x.Reads, x.keyReads = readsBeforeTrial, readsBeforeTrial
+	x.Abort(r.snapshot.err)
+	x.run()
 	return x
 }
 
 // mayPredict reports whether reads can be left until after a trial. A key that is known to exist cannot count as missing.
 func (x *execution) mayPredict(reads []keyRead) bool {
-	isKnown := func(r keyRead) bool { return x.round.snapshot.items[r.key] != nil }
+	isKnown := func(r keyRead) bool { return x.round.Items[r.key] != nil }
 	return x.trial.isAllowed && !slices.ContainsFunc(reads, isKnown)
 }
 
 // predict gives the keys of reads placeholders, which makes x a trial.
 func (x *execution) predict(reads []keyRead) {
-	if !x.isTrial() {
-		x.trial.maxSteps = x.steps + x.maxSteps()/trialStepsRatio
+	if !x.IsTrial {
+		x.IsTrial = true
+		x.Limits.Steps = x.Steps + x.Limits.Steps/trialStepsRatio
 	}
 
 	for _, r := range reads {
-		x.round.snapshot.items[r.key] = newItem(r.key, storedKey{})
+		x.round.Items[r.key] = executor.NewItem(r.key, executor.Stored{})
 	}
 	x.trial.predicted = append(x.trial.predicted, reads...)
 
 	if x.hasWritten && len(x.trial.predicted) > maxUndeclaredKeys { // The program will become wide.
-		x.abort(errTrialEnded)
+		x.Abort(errTrialEnded)
 	}
 }
 

@@ -7,9 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -23,7 +23,7 @@ func TestTrial_ReadsUndeclaredKeysTogether(t *testing.T) {
 	for keys, reads := range map[int]int{15: 15, 16: 16, 17: 17, 16 + 512: 17, 16 + 513: 18} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			for i := range keys {
-				f.Write(engine.PutOp(fmt.Sprint("token", i+1), "1", 0))
+				f.Write(executor.PutOp(fmt.Sprint("token", i+1), "1", 0))
 			}
 
 			require.Equal(f.T, strconv.Itoa(keys), f.Connect().Call("EVAL", sum, "0", strconv.Itoa(keys)))
@@ -42,7 +42,7 @@ func TestTrial_HasNoEffect(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			redistest.Run(t, func(f *redistest.Fixture) {
-				f.Write(engine.PutOp("present", "1", 0))
+				f.Write(executor.PutOp("present", "1", 0))
 				script := startTrial + "if not redis.call('get', 'present') then " + ifMissing + " end return redis.call('incr', 'runs')"
 
 				c := f.Connect()
@@ -56,7 +56,7 @@ func TestTrial_HasNoEffect(t *testing.T) {
 
 func TestTrial_ValidatesPredictedKeys(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.BeforeNextCommit(func() { f.Write(engine.PutOp("counter", "7", 0)) })
+		f.BeforeNextCommit(func() { f.Write(executor.PutOp("counter", "7", 0)) })
 		require.Equal(f.T, "8", f.Connect().Call("EVAL", startTrial+"return redis.call('incr', 'counter')", "0"))
 	})
 }
@@ -66,7 +66,7 @@ func putSessions(f *redistest.Fixture, count int, value string, ttl int64) {
 	for first := 0; first < count; first += 500 {
 		var puts []kv.Op
 		for i := first; i < min(first+500, count); i++ {
-			puts = append(puts, engine.PutOp(fmt.Sprintf("session:%05d", i), value, ttl))
+			puts = append(puts, executor.PutOp(fmt.Sprintf("session:%05d", i), value, ttl))
 		}
 		f.Write(puts...)
 	}
@@ -118,7 +118,7 @@ func TestListedKeys_AreNotReadForDeletion(t *testing.T) {
 func TestListedKeys_AreValidated(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		putSessions(f, 100, "1", 0)
-		f.BeforeNextCommit(func() { f.Write(engine.PutOp("session:00099", "7", 0)) })
+		f.BeforeNextCommit(func() { f.Write(executor.PutOp("session:00099", "7", 0)) })
 
 		const script = "local n = 0 for _, key in ipairs(redis.call('keys', 'session:*')) do n = n + redis.call('get', key) end " +
 			"return redis.call('incrby', 'sum', n)"

@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 )
 
 // fillSortable creates the list ids, and a key with the weight 1 for each of its elements.
@@ -49,7 +50,7 @@ func TestReadUndeclared_IsValidated(t *testing.T) {
 		} {
 			redistest.Run(t, func(f *redistest.Fixture) {
 				c := fillSortable(f, count)
-				change := sync.OnceFunc(func() { f.Write(engine.PutOp("k:7", "0", 0)) })
+				change := sync.OnceFunc(func() { f.Write(executor.PutOp("k:7", "0", 0)) })
 				wasLocked := false
 				f.Intercept(func(_ context.Context, t *kv.Txn) error {
 					if len(t.If) > 2 { // It is the commit.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 )
 
 func TestWatch_SeesKeyThatWasCreatedAndDeleted(t *testing.T) {
@@ -50,7 +50,7 @@ func TestWatch_SeesDeletionBetweenReadAndCommit(t *testing.T) {
 		c := f.Connect()
 		c.Do("WATCH page")
 		f.BeforeNextCommit(func() {
-			f.Write(engine.PutOp("page", "1", 0))
+			f.Write(executor.PutOp("page", "1", 0))
 			f.Write(kv.Op{Kind: kv.OpDelete, Key: "page"})
 		})
 		require.Equal(f.T, "OK; QUEUED; nil", c.Do("MULTI", "SET other 1", "EXEC"))

@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/redis/engine"
 	redisserver "understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 )
 
 // The limits of one proxy with the default --memory. They cause only warnings, because more proxies or memory lift them.
@@ -132,8 +133,8 @@ func (c *checker) checkChannels(ctx context.Context) error {
 	}
 
 	c.checkEventSubscribers(notified)
-	if longest > engine.MaxChannelBytes {
-		c.report.Problems.add(LongName, fmt.Sprintf("a channel: %d bytes, limit %d", longest, engine.MaxChannelBytes))
+	if longest > executor.MaxChannelBytes {
+		c.report.Problems.add(LongName, fmt.Sprintf("a channel: %d bytes, limit %d", longest, executor.MaxChannelBytes))
 	}
 	return nil
 }

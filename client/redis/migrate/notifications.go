@@ -8,6 +8,7 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 )
 
 // eventSetting returns the server's notify-keyspace-events, or nil if it rejects CONFIG GET, as managed ones do.
@@ -47,7 +48,7 @@ func (c *checker) checkEventSubscribers(channels []string) {
 
 	var rejected int
 	for _, name := range channels {
-		if rejected < maxChannels && engine.CheckChannel(name) == nil && engine.CheckEventChannel(name) != nil {
+		if rejected < maxChannels && executor.CheckChannel(name) == nil && engine.CheckEventChannel(name) != nil {
 			c.report.Problems.add(Notifications, kv.Quote(name))
 			rejected++
 		}

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 )
 
@@ -23,12 +23,12 @@ type announcement struct {
 
 // lastingStatus is the part of a [clientStatus] that ordinary commands do not change.
 type lastingStatus struct {
-	Name           string          `json:"name"`
-	Library        string          `json:"library,omitempty"`
-	LibraryVersion string          `json:"library_version,omitempty"`
-	Database       engine.Database `json:"database,omitempty"`
-	RESP3          bool            `json:"resp3,omitempty"`
-	IsSubscriber   bool            `json:"is_subscriber,omitempty"`
+	Name           string            `json:"name"`
+	Library        string            `json:"library,omitempty"`
+	LibraryVersion string            `json:"library_version,omitempty"`
+	Database       executor.Database `json:"database,omitempty"`
+	RESP3          bool              `json:"resp3,omitempty"`
+	IsSubscriber   bool              `json:"is_subscriber,omitempty"`
 }
 
 func (s clientStatus) lasting() lastingStatus {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
 )
@@ -70,7 +70,7 @@ func (f *commandFeed) show(c *conn, args []string) {
 }
 
 // appendFeedLine appends a command as MONITOR shows it.
-func appendFeedLine(line []byte, db engine.Database, source string, args []string) []byte {
+func appendFeedLine(line []byte, db executor.Database, source string, args []string) []byte {
 	bytes := len(args) * resp.ElementBytes
 	for _, arg := range args {
 		bytes += len(arg)

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/client/redis/commands"
+	"understudy.example/pkg/redis/commands"
 )
 
 // Counters are a server's totals since its start. CONFIG RESETSTAT does not affect them.

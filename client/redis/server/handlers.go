@@ -6,9 +6,9 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
 )

@@ -12,10 +12,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/transport/httpx"
 )
 
@@ -74,7 +74,7 @@ func TestStalledUpload_IsClosedOnlyIfOthersWait(t *testing.T) {
 func TestReader_IsJudgedByLatestSecond(t *testing.T) {
 	const replies, size = 40, 100 << 10
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp("page", strings.Repeat("v", size), 0))
+		f.Write(executor.PutOp("page", strings.Repeat("v", size), 0))
 		f.Server.BufferWaiters().Add(1)
 
 		c := f.Connect()
@@ -93,7 +93,7 @@ func TestReader_IsJudgedByLatestSecond(t *testing.T) {
 
 func TestReader_IsLoggedWhenItTimesOut(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp("page", strings.Repeat("v", 100<<10), 0))
+		f.Write(executor.PutOp("page", strings.Repeat("v", 100<<10), 0))
 		f.Connect().Send(strings.Repeat("GET page\n", 40))
 
 		time.Sleep(httpx.ResponseTimeout - time.Second)
@@ -105,7 +105,7 @@ func TestReader_IsLoggedWhenItTimesOut(t *testing.T) {
 
 func TestReader_IsSparedNearEndOfLargeReply(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(engine.PutOp("page", strings.Repeat("v", 900_000), 0))
+		f.Write(executor.PutOp("page", strings.Repeat("v", 900_000), 0))
 		f.Server.BufferWaiters().Add(1)
 
 		conn := f.Connect().Conn
@@ -125,7 +125,7 @@ func TestStalledReaders_AreDisconnectedTogether(t *testing.T) {
 		t.Run(fmt.Sprintf("%d bytes per read", readBytes), func(t *testing.T) {
 			redistest.Run(t, func(f *redistest.Fixture) {
 				f.Server.SetBufferLimit(f.Server.BufferLimit() / 5)
-				f.Write(engine.PutOp("page", strings.Repeat("v", 20<<10), 0))
+				f.Write(executor.PutOp("page", strings.Repeat("v", 20<<10), 0))
 
 				var readers sync.WaitGroup
 				defer readers.Wait()
@@ -163,7 +163,7 @@ func TestSlowReaders_AreSparedUnlessMemoryIsFull(t *testing.T) {
 	const clients, pieces, pieceBytes = 20, 5, 32 << 10
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Server.SetBufferLimit(clients / 2 * pieces * pieceBytes)
-		f.Write(engine.PutOp("page", strings.Repeat("v", pieces*pieceBytes), 0))
+		f.Write(executor.PutOp("page", strings.Repeat("v", pieces*pieceBytes), 0))
 
 		var readers sync.WaitGroup
 		var disconnected atomic.Int64
@@ -191,7 +191,7 @@ func TestStalledReaders_StayWithinMemory(t *testing.T) {
 	const size = 20 << 10
 	for _, command := range []string{"GET page\n", "GETEX page\n"} {
 		redistest.Run(t, func(f *redistest.Fixture) {
-			f.Write(engine.PutOp("page", strings.Repeat("v", size), 0))
+			f.Write(executor.PutOp("page", strings.Repeat("v", size), 0))
 			f.Server.SetBufferLimit(f.Server.BufferLimit() / 5)
 			for range 8 {
 				_, _ = io.WriteString(f.Connect().Conn, strings.Repeat(command, 75))

@@ -241,7 +241,7 @@ func (p *pipeline) record(command string, program *engine.Program, latency time.
 	p.server.slow.record(p.session, finished)
 	p.server.feed.showTrace(program, p.out)
 
-	for _, e := range program.Evictions() {
+	for _, e := range program.Evictions {
 		p.server.recordEviction(command, e)
 	}
 

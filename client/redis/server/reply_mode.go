@@ -3,7 +3,7 @@ package server
 import (
 	"strings"
 
-	"understudy.example/client/redis/commands"
+	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/resp"
 )
 

@@ -6,6 +6,7 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
 
@@ -13,7 +14,7 @@ import (
 // one could put even a fast client too far behind.
 const traceShareRatio = 4
 
-// scriptTrace collects the lines of MONITOR for the commands that a program's scripts call. It implements [engine.Tracer].
+// scriptTrace collects the lines of MONITOR for the commands that a program's scripts call. It implements [executor.Tracer].
 //
 // The lines cannot be sent as the commands run, because an execution may be a trial, or be discarded after a conflict.
 type scriptTrace struct {
@@ -21,14 +22,14 @@ type scriptTrace struct {
 	limit int64 // for [commandFeed.tracedBytes], which one more line may exceed
 
 	lines    []byte
-	omitted  int             // commands after the limit was reached
-	database engine.Database // of the last command
+	omitted  int               // commands after the limit was reached
+	database executor.Database // of the last command
 }
 
 // trace gives a program that has a script a trace, if a client is monitoring. The caller must later pass the program to
 // [commandFeed.showTrace] or [discardTraces].
 func (f *commandFeed) trace(program *engine.Program, buffers *bufferMemory) {
-	if f.isActive.Load() && slices.ContainsFunc(program.Calls, func(c engine.Call) bool { return c.Command.IsScript }) {
+	if f.isActive.Load() && slices.ContainsFunc(program.Calls, func(c executor.Call) bool { return c.Command.IsScript }) {
 		program.Tracer = &scriptTrace{feed: f, limit: int64(buffers.share() / traceShareRatio)}
 	}
 }
@@ -63,15 +64,15 @@ func discardTraces(programs []*engine.Program) {
 	}
 }
 
-// Restart implements [engine.Tracer].
+// Restart implements [executor.Tracer].
 func (t *scriptTrace) Restart() {
 	t.feed.tracedBytes.Add(-int64(len(t.lines)))
 	t.lines = nil
 	t.omitted = 0
 }
 
-// Add implements [engine.Tracer].
-func (t *scriptTrace) Add(db engine.Database, args []string) {
+// Add implements [executor.Tracer].
+func (t *scriptTrace) Add(db executor.Database, args []string) {
 	t.database = db
 	if t.omitted > 0 || t.feed.tracedBytes.Load() >= t.limit {
 		t.omitted++

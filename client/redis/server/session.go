@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"understudy.example/client/redis/commands"
-	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/commands"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/access"
 )
@@ -31,7 +31,7 @@ type session struct {
 	id       int64
 	name     string
 	library  library
-	database engine.Database
+	database executor.Database
 	replies  replyMode
 	command  *commands.Entry // the one being handled
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
 )
@@ -160,7 +161,7 @@ func (c *conn) refreshSettings(patterns []string) resp.Reply {
 	}
 	names := func(pattern string) bool { return strings.EqualFold(pattern, engine.NotificationsSetting) }
 	matches := func(pattern string) bool {
-		return engine.MatchGlob(strings.ToLower(pattern), engine.NotificationsSetting)
+		return executor.MatchGlob(strings.ToLower(pattern), engine.NotificationsSetting)
 	}
 
 	switch {

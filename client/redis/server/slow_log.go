@@ -9,8 +9,8 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/client/redis/commands"
 	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
 )

@@ -6,6 +6,7 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
@@ -72,7 +73,7 @@ func (s *subscriber) drain() {
 func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	bytes := s.bytes
 	for _, name := range names {
-		if err := engine.CheckChannel(name); err != nil {
+		if err := executor.CheckChannel(name); err != nil {
 			return resp.ReplyForError(err)
 		}
 		bytes += subscriptionBytes(name)

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/executor"
 )
 
 func TestPublish_ReachesOtherProxyOnceInOrder(t *testing.T) {
@@ -25,7 +25,7 @@ func TestPublish_ReachesOtherProxyOnceInOrder(t *testing.T) {
 
 		// The transaction runs twice, during an outage of the watch.
 		f.Map.FailWatches(problem.Errorf(problem.NoPrimary, "no primary"))
-		f.BeforeNextCommit(func() { f.Write(engine.PutOp("k", "1", 0)) })
+		f.BeforeNextCommit(func() { f.Write(executor.PutOp("k", "1", 0)) })
 		publisher.Do("MULTI", "INCR k", "PUBLISH news 0", "PUBLISH other x", "PUBLISH news 1", "EXEC", "PUBLISH news 2")
 		time.Sleep(time.Minute)
 		f.Map.Advance(time.Minute)

@@ -13,12 +13,12 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/client/redis/tracking"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -173,7 +173,7 @@ func TestTracking_RepeatsOvertakingInvalidation(t *testing.T) {
 		f.SetLatency(10 * time.Millisecond)
 		c.Send("GET k\r\n")
 		time.Sleep(15 * time.Millisecond)
-		f.Write(engine.PutOp("k", "new", 0))
+		f.Write(executor.PutOp("k", "new", 0))
 
 		require.Equal(f.T, `["invalidate" ["k"]]`, c.Read())
 		require.Equal(f.T, "nil", c.Read())
@@ -196,7 +196,7 @@ func TestTracking_InvalidatesWhenInDoubt(t *testing.T) {
 				requireInvalidated(c)
 
 				fault(f, watches)
-				f.Write(engine.PutOp("other", "1", 0))
+				f.Write(executor.PutOp("other", "1", 0))
 				time.Sleep(tracking.MaxLag)
 				requireInvalidated(c, "a", "b")
 				require.Contains(f.T, f.Log(), "failed to watch their keys")
@@ -242,7 +242,7 @@ func TestTracking_Redirects(t *testing.T) {
 		require.Equal(f.T, `["message" "__redis__:invalidate" ["a"]]`, listener.Read())
 
 		first.Do("MGET b c")
-		f.Write(engine.PutOp("b", "1", 0))
+		f.Write(executor.PutOp("b", "1", 0))
 		require.Equal(f.T, `["message" "__redis__:invalidate" ["b"]]`, listener.Read())
 		require.NoError(f.T, first.Conn.Close())
 		require.Equal(f.T, `["message" "__redis__:invalidate" ["c"]]`, listener.Read())
@@ -271,7 +271,7 @@ func TestTracking_RejectionChangesNothing(t *testing.T) {
 			CLIENT TRACKING ON OPTIN OPTOUT => -ERR You can't use both...
 			CLIENT CACHING YES => -ERR CLIENT CACHING takes only...`)
 
-		f.Write(engine.PutOp("k", "1", 0))
+		f.Write(executor.PutOp("k", "1", 0))
 		requireInvalidated(c, "k")
 	})
 }
@@ -356,7 +356,7 @@ func TestTracking_UnreadRepliesDoNotDisconnect(t *testing.T) {
 	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Configure(func(o *redistest.Options) { o.Server.Memory = 512 << 20 })
-		f.Write(engine.PutOp("page", strings.Repeat("v", 100<<10), 0))
+		f.Write(executor.PutOp("page", strings.Repeat("v", 100<<10), 0))
 
 		c := connect(f, "")
 		c.Do("GET k")

@@ -9,7 +9,7 @@ import (
 func TestRedisConsumerGroupMutants(t *testing.T) {
 	const (
 		collection = "./pkg/kv/collection"
-		commands   = "./client/redis/commands"
+		commands   = "./pkg/redis/commands"
 	)
 
 	caughtBy(t, collection, "TestGroup_",

@@ -180,7 +180,7 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestLargeMembers_DifferFromCraftedTwin",
 		mutant.One("members never share a key", file, "p.leaf[p.index].key == key", "false"))
 	caughtBy(t, redisEngine, "TestLargeMember_SweepsFullMap",
-		mutant.One("a large member is a large write", "client/redis/commands/sorted_sets.go", "c.CheckElement(m.Name)", ""))
+		mutant.One("a large member is a large write", "pkg/redis/commands/sorted_sets.go", "c.CheckElement(m.Name)", ""))
 }
 
 func TestRedisReserveMutants(t *testing.T) {
@@ -218,7 +218,7 @@ func TestRedisBlindWriteMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestBlindWrite_",
 		mutant.One("only a first use is blind", redisEngine+"/item.go", " && i.uses == 1", ""),
 		mutant.One("a blind key is deleted although it was missing", redisEngine+"/item.go", " && !i.isBlind", ""),
-		mutant.One("GET and KEEPTTL are not blind", "client/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
+		mutant.One("GET and KEEPTTL are not blind", "pkg/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
 }
 
 func TestRedisLargeMessageMutants(t *testing.T) {
@@ -240,8 +240,8 @@ func TestRedisFullMapMutants(t *testing.T) {
 }
 
 func TestRedisLimitMutants(t *testing.T) {
-	caughtBy(t, "./client/redis/commands", "TestScan_",
-		mutant.One("an unknown cursor starts over", "client/redis/commands/scan.go", "t.log.Warn()", `start = "~"; t.log.Warn()`))
+	caughtBy(t, "./pkg/redis/commands", "TestScan_",
+		mutant.One("an unknown cursor starts over", "pkg/redis/commands/scan.go", "t.log.Warn()", `start = "~"; t.log.Warn()`))
 	caughtBy(t, redisEngine, "TestLargeElement_IsRejectedIfUnreadable",
 		mutant.One("an unreadable entry is rejected", redisEngine+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }

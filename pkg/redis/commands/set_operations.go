@@ -1,0 +1,234 @@
+package commands
+
+import (
+	"cmp"
+	"math"
+	"math/bits"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/redis/resp"
+)
+
+// setOperation combines sets or sorted sets. A member of a set has the score 1.
+type setOperation int
+
+const (
+	union setOperation = iota
+	intersection
+	difference
+)
+
+// operand is an open set or sorted set.
+type operand struct {
+	*collection.Collection
+	weight float64
+}
+
+func (o operand) weigh(score float64) float64 { return zeroIfNaN(score * o.weight) }
+
+func zeroIfNaN(score float64) float64 {
+	if math.IsNaN(score) {
+		return 0
+	}
+	return score
+}
+
+func addScores(a, b float64) float64 { return zeroIfNaN(a + b) }
+
+// members holds and returns the members that isWanted selects, with weighted scores.
+func (o operand) members(c *executor.Call, isWanted func(collection.Member) bool) (members []collection.Member) {
+	if o.Type() == collection.TypeSortedSet {
+		for m := range (collection.SortedSet{Collection: o.Collection}).Range(o.Whole()) {
+			if m.Score = o.weigh(m.Score); isWanted(m) {
+				members = append(members, collection.Member{Name: c.Hold(m.Name), Score: m.Score})
+			}
+		}
+		return members
+	}
+
+	var fields []collection.Field
+	for f := range (collection.Hash{Collection: o.Collection}).Names(o.Whole()) {
+		if isWanted(collection.Member{Name: f.Name, Score: o.weight}) {
+			fields = append(fields, onlyNames.hold(c, f))
+		}
+	}
+
+	sortFields(c, collection.TypeSet, fields)
+	for _, f := range fields {
+		members = append(members, collection.Member{Name: f.Name, Score: o.weight})
+	}
+	return members
+}
+
+// lookUp calls visit for each of the members, with its unweighted score in o.
+func (o operand) lookUp(members []collection.Member, visit func(m collection.Member, score float64, found bool)) {
+	names := make([]string, len(members))
+	for i, m := range members {
+		names[i] = m.Name
+	}
+
+	if o.Type() == collection.TypeSet {
+		set := collection.Hash{Collection: o.Collection}
+		for i, name := range set.Each(names) {
+			_, found := set.Get(name)
+			visit(members[i], 1, found)
+		}
+		return
+	}
+
+	z := collection.SortedSet{Collection: o.Collection}
+	for i, name := range z.Each(names) {
+		score, found := z.Score(name)
+		visit(members[i], score, found)
+	}
+}
+
+// lookupCost is charged as bytes for each lookup. That bounds the time of a command that repeats a large operand many times.
+const lookupCost = 4
+
+// sortSteps returns the work of sorting count elements.
+func sortSteps(count int) int64 {
+	const comparisonSteps = 25
+	return int64(count) * int64(bits.Len(uint(count))) * comparisonSteps
+}
+
+// apply returns the members of the result. aggregate combines the scores of one member.
+func (o setOperation) apply(c *executor.Call, operands []operand, aggregate func(a, b float64) float64) []collection.Member {
+	if o != difference { // Only the smallest operand of an intersection must be read entirely.
+		slices.SortStableFunc(operands, func(a, b operand) int { return a.Len() - b.Len() })
+	}
+	if o == union {
+		return unite(c, operands, aggregate)
+	}
+
+	result := operands[0].members(c, func(collection.Member) bool { return true })
+	for _, other := range operands[1:] {
+		c.Reserve(len(result) * lookupCost)
+		kept := result[:0]
+		other.lookUp(result, func(m collection.Member, score float64, found bool) {
+			if found {
+				m.Score = aggregate(m.Score, float64(score*other.weight))
+			}
+			if found == (o == intersection) {
+				kept = append(kept, m)
+			}
+		})
+		result = kept
+	}
+	return result
+}
+
+// unite holds each member once, so its memory depends on the result, however much the operands overlap.
+func unite(c *executor.Call, operands []operand, aggregate func(a, b float64) float64) (result []collection.Member) {
+	const indexSteps, hashedBytesPerStep = 100, 16
+
+	indexes := map[string]int{}
+	for _, o := range operands {
+		isNew := func(m collection.Member) bool {
+			c.Spend(int64(indexSteps + len(m.Name)/hashedBytesPerStep))
+			i, found := indexes[m.Name]
+			if found {
+				result[i].Score = aggregate(result[i].Score, m.Score)
+			}
+			return !found
+		}
+
+		for _, m := range o.members(c, isNew) {
+			c.Spend(indexSteps)
+			indexes[m.Name] = len(result)
+			result = append(result, m)
+		}
+	}
+	return result
+}
+
+// parseCardinalityLimit parses the options of SINTERCARD and ZINTERCARD.
+func parseCardinalityLimit(options words) (limit int64) {
+	for len(options) > 0 {
+		options.expect("LIMIT")
+		limit = integerAtLeast(options.next(), 0, "ERR LIMIT can't be negative")
+	}
+	return cmp.Or(limit, math.MaxInt64)
+}
+
+// parseOperands opens the counted keys of a command such as ZUNION, which follow the given number of other keys.
+func parseOperands(c *executor.Call, first int) (operands []operand, options words) {
+	options = c.Args[1+first:]
+	count := integerArg(options.next())
+	if count < 1 {
+		executor.Raise(resp.Errorf("at least 1 input key is needed for '%s' command", strings.ToLower(c.Args[0])))
+	}
+	executor.Check(count <= int64(len(options)), resp.ReplySyntaxError)
+
+	for i := first; i < len(c.Items); i++ {
+		t := collection.TypeSortedSet
+		if c.Items[i].Type() == collection.TypeSet {
+			t = collection.TypeSet
+		}
+		operands = append(operands, operand{Collection: c.Open(i, t), weight: 1})
+	}
+	return operands, options[count:]
+}
+
+// parseAggregate returns a function that ignores a second score of NaN, which is an infinity with the weight 0.
+func parseAggregate(options *words) func(a, b float64) float64 {
+	if options.accept("SUM") {
+		return addScores
+	}
+
+	wantsLowest := options.accept("MIN")
+	executor.Check(wantsLowest || options.accept("MAX"), resp.ReplySyntaxError)
+	return func(a, b float64) float64 {
+		if (wantsLowest && b < a) || (!wantsLowest && b > a) {
+			return b
+		}
+		return a
+	}
+}
+
+// combineSortedSets returns the result in order. first is 1 if the command has a destination, and otherwise 0.
+func (o setOperation) combineSortedSets(c *executor.Call, first int) (members []collection.Member, withScores bool) {
+	operands, options := parseOperands(c, first)
+	aggregate := addScores
+	for len(options) > 0 {
+		switch {
+		case o != difference && len(options) > len(operands) && options.accept("WEIGHTS"):
+			for i := range operands {
+				operands[i].weight = scoreArg(c, options.next(), "ERR weight value is not a float")
+			}
+		case o != difference && options.accept("AGGREGATE"):
+			aggregate = parseAggregate(&options)
+		default:
+			executor.Check(first == 0 && options.accept("WITHSCORES"), resp.ReplySyntaxError)
+			withScores = true
+		}
+	}
+
+	members = o.apply(c, operands, aggregate)
+	c.Spend(sortSteps(len(members)))
+	sortMembers(members)
+	return members, withScores
+}
+
+// ZUNION|ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+// ZDIFF numkeys key [key ...] [WITHSCORES]
+func (o setOperation) ofSortedSets(c *executor.Call) resp.Reply {
+	return membersReply(o.combineSortedSets(c, 0))
+}
+
+// ZUNIONSTORE|ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]
+// ZDIFFSTORE destination numkeys key [key ...]
+func (o setOperation) storeSortedSet(c *executor.Call) resp.Reply {
+	members, _ := o.combineSortedSets(c, 1)
+	return storeMembers(c, members)
+}
+
+// ZINTERCARD numkeys key [key ...] [LIMIT limit]
+func zintercard(c *executor.Call) resp.Reply {
+	operands, options := parseOperands(c, 0)
+	limit := parseCardinalityLimit(options)
+	return min(limit, int64(len(intersection.apply(c, operands, addScores))))
+}

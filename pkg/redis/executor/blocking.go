@@ -1,0 +1,34 @@
+package executor
+
+import (
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+)
+
+// Wait describes what a blocking command has found missing.
+type Wait struct {
+	Keys     []string
+	Type     collection.Type // that the command needs one of them to have
+	Revision kv.Revision     // at which it found nothing
+	Timeout  time.Duration   // 0 means none
+	Args     []string        // for the next attempt
+	Group    *string         // nil unless it reads for a consumer group, whose name may be empty
+}
+
+// Block makes the connection repeat the command once one of the items has changed. In a transaction or a script, it has no
+// effect.
+func (c *Call) Block(items []*Item, kind collection.Type, timeout time.Duration) {
+	wait := &Wait{Type: kind, Revision: c.execution.workspace.Revision, Timeout: timeout, Args: c.Args}
+	for _, it := range items {
+		wait.Keys = append(wait.Keys, it.Key)
+	}
+	c.execution.program.Wait = wait
+}
+
+// BlockInGroup is like [Call.Block] for a member of a consumer group, which also wakes if one of its streams is gone.
+func (c *Call) BlockInGroup(group string, timeout time.Duration) {
+	c.Block(c.Items, collection.TypeStream, timeout)
+	c.execution.program.Wait.Group = &group
+}

@@ -1,0 +1,168 @@
+// Package scripting implements EVAL, SCRIPT and the Lua library redis, on the interpreter of package lua.
+//
+// To package executor, a script is one command that invokes others. It runs in the proxy, on a snapshot of its KEYS, and
+// commits atomically. Any other key is read when the script first uses it. After a conflict the script runs
+// again from the start, with the same arguments and random numbers.
+//
+// Start with [Runner.Bind], and then interpreter.go, which implements redis.call.
+//
+// The package may import commands and the packages below it.
+package scripting
+
+import (
+	"math/rand/v2"
+	"strings"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/redis/commands"
+	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/redis/lua"
+	"understudy.example/pkg/redis/resp"
+)
+
+// The ratios of the proxy's memory to its parts.
+const (
+	scriptMemoryRatio      = 16 // compiled scripts
+	interpreterMemoryRatio = 8  // the values of the running script
+)
+
+// Runner compiles, caches and runs the scripts of one proxy. It is safe for concurrent use.
+type Runner struct {
+	commands    *commands.Table
+	memory      int64
+	log         zerolog.Logger
+	cache       *scriptCache
+	environment *lua.Environment
+}
+
+// NewRunner returns a runner whose scripts call the commands in table. memory is the proxy's, in bytes, and log receives
+// the messages of redis.log.
+func NewRunner(table *commands.Table, memory int64, log zerolog.Logger) *Runner {
+	return &Runner{
+		commands:    table,
+		memory:      memory,
+		log:         log,
+		cache:       newScriptCache(memory / scriptMemoryRatio),
+		environment: newEnvironment(),
+	}
+}
+
+// Handle identifies a compiled script, and is comparable. Unlike a hash, it distinguishes the copy that is compiled
+// after an eviction, which needs its own memory.
+type Handle struct{ script *script }
+
+// Size returns the bytes of the script's text.
+func (h Handle) Size() int { return h.script.size }
+
+// Bind returns the command that runs the script of a call of EVAL, EVALSHA or their _RO variants, and the script that it
+// retains. name is in lower case, and args must include the number of keys.
+//
+// The script is resolved now, so that a later SCRIPT FLUSH in the same pipeline does not affect it.
+func (r *Runner) Bind(name string, args []string) (_ *executor.Command, _ Handle, rejection resp.Reply) {
+	cmd := &executor.Command{Name: name, Keys: scriptKeys, IsScript: true, ReadOnly: strings.HasSuffix(name, "_ro")}
+	found, rejection := r.prepareScript(cmd, args)
+	if rejection != nil {
+		return nil, Handle{}, rejection
+	}
+
+	seed := [2]uint64{rand.Uint64(), rand.Uint64()}
+	cmd.ScriptHash = found.hash
+	cmd.ReadOnly = cmd.ReadOnly || found.noWrites
+	cmd.Run = func(c *executor.Call) resp.Reply { return r.run(c, found, seed) }
+	return cmd, Handle{found}, nil
+}
+
+// prepareScript validates EVAL or EVALSHA, and returns its script or an error reply.
+func (r *Runner) prepareScript(cmd *executor.Command, args []string) (*script, resp.Reply) {
+	count, ok := resp.ParseInteger(args[2])
+	switch {
+	case !ok:
+		return nil, resp.ReplyNotInteger
+	case count < 0:
+		return nil, resp.Errorf("Number of keys can't be negative")
+	case count > int64(len(args)-3):
+		return nil, resp.Errorf("Number of keys can't be greater than number of args")
+	}
+
+	find := r.compileScript
+	if strings.HasPrefix(cmd.Name, "evalsha") {
+		find = r.findScript
+	}
+	found, rejection := find(args[1])
+	if rejection == nil && cmd.ReadOnly && found.hasShebang && !found.noWrites {
+		return nil, resp.Errorf("Can not execute a script with write flag using *_ro command.")
+	}
+	return found, rejection
+}
+
+// compileScript returns the script with the given text, and caches it.
+func (r *Runner) compileScript(text string) (*script, resp.Reply) {
+	if len(text) > maxScriptBytes {
+		return nil, resp.Failuref(resp.CodeLimit, "script is too large: %d bytes, limit %d", len(text), maxScriptBytes)
+	}
+	hash := sha1Hex(text)
+	if cached := r.cache.get(hash); cached != nil {
+		return cached, nil
+	}
+
+	r.cache.compiling.Lock()
+	defer r.cache.compiling.Unlock()
+
+	compiled := &script{hash: hash, size: len(text)}
+	if rejection := compiled.compile(text); rejection != nil {
+		return nil, rejection
+	}
+	if compiled.memory() > r.cache.limit {
+		return nil, resp.MemoryLimitf("script needs %d bytes of memory, limit %d: raise the proxy's --memory",
+			compiled.memory(), r.cache.limit)
+	}
+
+	r.cache.add(compiled)
+	return compiled, nil
+}
+
+func (r *Runner) findScript(hash string) (*script, resp.Reply) {
+	found := r.cache.get(hash)
+	if found == nil {
+		return nil, resp.ErrorReply("NOSCRIPT No matching script. Please use EVAL.")
+	}
+	return found, nil
+}
+
+// scriptKeys returns the KEYS of a valid EVAL or EVALSHA. Its ARGV follows them.
+func scriptKeys(args []string) []string {
+	count, _ := resp.ParseInteger(args[2])
+	return args[3 : 3+count]
+}
+
+// Manage implements SCRIPT:
+//
+//	SCRIPT LOAD script
+//	SCRIPT EXISTS sha1 [sha1 ...]
+//	SCRIPT FLUSH [SYNC|ASYNC]
+func (r *Runner) Manage(args []string) resp.Reply {
+	switch {
+	case commands.IsSubcommand(args, "LOAD", 1):
+		loaded, rejection := r.compileScript(args[2])
+		if rejection != nil {
+			return rejection
+		}
+		return loaded.hash
+
+	case strings.EqualFold(args[1], "EXISTS") && len(args) > 2:
+		var found []resp.Reply
+		for _, hash := range args[2:] {
+			found = append(found, resp.BoolReply(r.cache.get(hash) != nil))
+		}
+		return found
+
+	case strings.EqualFold(args[1], "FLUSH"):
+		if len(args) > 2 && !commands.IsSubcommand(args[1:], "SYNC", 0) && !commands.IsSubcommand(args[1:], "ASYNC", 0) {
+			return resp.Errorf("SCRIPT FLUSH only support SYNC|ASYNC option")
+		}
+		r.cache.clear()
+		return resp.ReplyOK
+	}
+	return commands.RejectSubcommand(args, "LOAD", "EXISTS", "FLUSH")
+}
