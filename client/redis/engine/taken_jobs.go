@@ -33,6 +33,7 @@ const (
 type sizeChange struct {
 	removed      int64 // bytes, from lists and sorted sets
 	added        int64 // bytes, to collections
+	shortensList bool
 	storesString bool
 	recordsJob   bool // it has added to [celeryJobs], which uses another connection than the pop
 }
@@ -60,6 +61,7 @@ func sizeChangeOf(accesses []executor.Access) (change sizeChange) {
 			change.recordsJob = change.recordsJob || (after.Type() == collection.TypeHash && strings.HasSuffix(it.Key, celeryJobs))
 		case growth < 0 && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
 			change.removed -= growth
+			change.shortensList = change.shortensList || before.Type() == collection.TypeList
 		}
 	}
 	return change
@@ -67,14 +69,18 @@ func sizeChangeOf(accesses []executor.Access) (change sizeChange) {
 
 // apply accounts for an execution, and reports whether that has stored a job that was taken before.
 //
-// A rate limiter removes entries too. It gets nothing if it adds its own in the same program, and the strings of sessions and
-// caches never count, or they would use up the reserve on a connection that they share with it.
-func (a *allowance) apply(change sizeChange) (storesJob bool) {
+// A rate limiter removes entries too, and must not let the producers on its connection use up the reserve. It gets nothing
+// if it adds its own in the same program, and otherwise no more than it has freed. The strings of sessions and caches never
+// count as jobs.
+func (a *allowance) apply(change sizeChange, pops bool) (storesJob bool) {
 	switch {
 	case change.added == 0 && change.removed > 0:
-		// A scheduler may remove a small index entry between taking its job and storing it.
 		a.removed += change.removed
-		a.bytes = max(a.bytes, allowanceRatio*a.removed+allowanceSlack)
+		earned := a.removed
+		if pops || change.shortensList {
+			earned = allowanceRatio*a.removed + allowanceSlack
+		}
+		a.bytes = max(a.bytes, earned) // A scheduler may remove a small index entry between taking its job and storing it.
 	case change.added > 0 && change.added <= a.bytes && !change.storesString:
 		a.bytes -= change.added
 		return true
@@ -84,7 +90,7 @@ func (a *allowance) apply(change sizeChange) (storesJob bool) {
 
 // noteReserveUse lowers b's share of the reserve to that of p, which has made these accesses.
 func (b *batch) noteReserveUse(p *Program, accesses []executor.Access) {
-	p.storesJob = b.allowance.apply(sizeChangeOf(accesses)) && !p.Pops
+	p.storesJob = b.allowance.apply(sizeChangeOf(accesses), p.Pops) && !p.Pops
 	p.allowanceLeft = b.allowance.bytes
 	if !p.Pops && !p.storesJob {
 		b.reserveShare = min(b.reserveShare, reserveShareOf(accesses))

@@ -60,12 +60,15 @@ func TestTakenJob_KeepsAllowanceAfterSmallerRemoval(t *testing.T) {
 func TestTakenJob_IsNotRateLimitersEntry(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
-		c.Do("ZADD window 1 a")
+		c.Do("ZADD window 1 a", "ZADD window 9 z")
 		limitToCurrentSize(f)
 		crowd(f)
 
 		require.Equal(f.T, "OK; QUEUED; QUEUED; [1 1]", c.Do("MULTI", "ZREMRANGEBYSCORE window 0 1", "ZADD window 2 b", "EXEC"))
 		require.Regexp(f.T, "^-OOM", c.Do("LPUSH queue job"))
+
+		require.Equal(f.T, "1", c.Do("ZREMRANGEBYSCORE window 2 2"))
+		require.Regexp(f.T, "^-OOM", c.Do("LPUSH queue "+blob(500)), "it has freed less")
 	})
 }
 
