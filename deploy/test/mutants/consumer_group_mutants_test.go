@@ -22,7 +22,7 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestPolls_",
 		mutant.One("an empty poll is noted", commands+"/consumer_group_delivery.go",
 			"b.call.NotePoll(b.keyIndex, b.group, b.consumer)", ""),
-		mutant.One("a deleted consumer stays deleted", redisEngine+"/polls.go",
+		mutant.One("a deleted consumer stays deleted", redisExecutor+"/polls.go",
 			"consumer, exists && ", "consumer, !exists || "),
 		mutant.One("a duplicate update reserves nothing", redisEngine+"/polls.go", "b.retry.DeferReservations()", ""))
 	caughtBy(t, redisEngine, "TestGroups_WakeOldestReaderOfEach",

@@ -16,9 +16,9 @@ func TestRedisLevelMutants(t *testing.T) {
 	caughtBy(t, "./pkg/store", "TestUnchangedSince_",
 		mutant.One("compacted deletions count", "pkg/store/unchanged.go", "if r.mayHaveCompactedDeletion(c.Key, c.End, since) {", "if false {"))
 	caughtBy(t, redisEngine, "TestWatch_",
-		mutant.One("a commit validates watched missing keys", redisEngine+"/watch.go", "it.isWatched = true", ""),
-		mutant.One("a created and deleted key reaches the history", redisEngine+"/item.go",
-			"if !i.Exists && (i.isBlind || !i.stored.exists) {", "if false {"))
+		mutant.One("a commit validates watched missing keys", redisExecutor+"/watch.go", "it.isWatched = true", ""),
+		mutant.One("a created and deleted key reaches the history", redisExecutor+"/item.go",
+			"if !i.Exists && (i.isBlind || !i.Stored.Exists) {", "if false {"))
 
 	caughtBy(t, redisServer, "TestUnsubscribe_",
 		mutant.One("UNSUBSCRIBE waits for counted messages", redisEngine+"/feed.go", "!position.Summary && res.Succeeded", "true"))

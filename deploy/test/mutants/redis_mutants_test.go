@@ -8,9 +8,10 @@ import (
 )
 
 const (
-	redisEngine = "./client/redis/engine"
-	redisRetry  = "./client/redis/engine/retry"
-	redisServer = "./client/redis/server"
+	redisEngine   = "./client/redis/engine"
+	redisExecutor = "./pkg/redis/executor"
+	redisRetry    = "./client/redis/engine/retry"
+	redisServer   = "./client/redis/server"
 )
 
 // caughtBy requires that the tests of pkg whose names begin with prefix catch each of the mutants.
@@ -50,7 +51,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 	// One program's error or size never fails another.
 	caughtBy(t, redisEngine, "TestScript_FailsAloneAtLimit",
 		mutant.One("a program beyond a limit is rolled back", redisEngine+"/round.go",
-			"r.undo.rollBack(first)\n\t\tp.Fail(x.err)", "p.Fail(x.err)"))
+			"r.Undo.RollBack(first)\n\t\tp.Fail(err)", "p.Fail(err)"))
 	caughtBy(t, redisEngine, "TestRound_IsolatesRejectedProgram",
 		mutant.One("rejected batches run singly", redisEngine+"/committer.go", " && !b.isAlone() && !chosen[0].isAlone()", ""),
 		mutant.One("a rejected pipeline runs singly", redisEngine+"/committer.go", "(b.isAlone() || ", "("))
@@ -86,9 +87,9 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// Safety depends only on validation.
 	caughtBy(t, redisEngine, "TestRound_RepeatsOnlyDependentPrograms",
-		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = it.appendUnchanged(t.If, r.snapshot.revision)", ""))
+		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = appendUnchanged(t.If, it, r.Revision)", ""))
 	caughtBy(t, redisEngine, "TestRound_DoesNotLoseConcurrentTouch",
-		mutant.One("a commit validates deadlines", redisEngine+"/item.go", "if read.deadline != 0 {", "if false {"))
+		mutant.One("a commit validates deadlines", redisEngine+"/commit.go", "if read.Deadline != 0 {", "if false {"))
 	caughtBy(t, redisEngine, "TestReadLease_AffectsOnlyReads",
 		mutant.One("no write depends on a read lease", redisEngine+"/commit.go", "r.snapshot.allowsReadLease &&", "false &&"))
 }
@@ -98,10 +99,10 @@ func TestRedisBulkMutants(t *testing.T) {
 	const bulk = redisEngine + "/bulk.go"
 
 	caughtBy(t, redisEngine, "TestBulkRead_",
-		mutant.One("a part omits later values", bulk, " || stored.version.revision > s.revision", ""),
-		mutant.One("a part includes deleted keys", bulk, "!stored.exists || ", ""),
+		mutant.One("a part omits later values", bulk, " || stored.Version.Revision > s.Revision", ""),
+		mutant.One("a part includes deleted keys", bulk, "!stored.Exists || ", ""),
 		mutant.One("a part omits later keys", bulk, "if r.existenceOnly {", "if false {"),
-		mutant.One("a later deadline is validated", bulk, "stored.expires && res.Seq != s.seq", "false"),
+		mutant.One("a later deadline is validated", bulk, "stored.Expires && res.Seq != s.seq", "false"),
 		mutant.One("the parts share a clock", bulk, "result.Expiry.Now = now", ""),
 		mutant.One("due keys are deleted first", redisEngine+"/snapshot.go", "s.isPinned = true", ""))
 	caughtBy(t, redisEngine, "TestBulkCommit_DetectsOtherProtocols",
@@ -160,9 +161,9 @@ func TestRedisWriteLockMutants(t *testing.T) {
 func TestRedisTrialMutants(t *testing.T) {
 	const file = redisEngine + "/trial.go"
 	caughtBy(t, redisEngine, "TestTrial_",
-		mutant.One("a trial is undone", file, "r.undo.rollBack(first)", "_ = first"),
-		mutant.One("a trial's reply does not count", file, "if !x.isTrial() {\n\t\treturn x", "if true {\n\t\treturn x"),
-		mutant.One("placeholders are removed", file, "delete(r.snapshot.items, read.key)", "_ = read"))
+		mutant.One("a trial is undone", file, "r.Undo.RollBack(first)", "_ = first"),
+		mutant.One("a trial's reply does not count", file, "if !x.IsTrial {\n\t\treturn x", "if true {\n\t\treturn x"),
+		mutant.One("placeholders are removed", file, "delete(r.Items, read.key)", "_ = read"))
 }
 
 func TestRedisLargeMemberMutants(t *testing.T) {
@@ -199,13 +200,13 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 		mutant.One("a smaller write is tried", file, "d.createdBytes < r.rejected.createdBytes", "d.createdBytes == 0"),
 		mutant.One("a write with a larger share is tried", file, " || d.reserveShare > r.rejected.reserveShare", ""),
 		mutant.One("a wide program ends the rejection", file, "p.isWide()", "false"),
-		mutant.One("an overwrite is tried", file, "a.before().Exists || ", ""),
+		mutant.One("an overwrite is tried", file, "a.Before().Exists || ", ""),
 		mutant.One("another write ends the rejection", file, "r.err = nil", "return nil"))
 }
 
 func TestRedisContentionMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestContention_",
-		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(r.snapshot.items)", ""),
+		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(r.Items)", ""),
 		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
 		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "UsesManyKeys: b.usedManyKeys(),", ""),
@@ -216,8 +217,8 @@ func TestRedisContentionMutants(t *testing.T) {
 
 func TestRedisBlindWriteMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestBlindWrite_",
-		mutant.One("only a first use is blind", redisEngine+"/item.go", " && i.uses == 1", ""),
-		mutant.One("a blind key is deleted although it was missing", redisEngine+"/item.go", " && !i.isBlind", ""),
+		mutant.One("only a first use is blind", redisExecutor+"/item.go", " && i.uses == 1", ""),
+		mutant.One("a blind key is deleted although it was missing", redisExecutor+"/item.go", " && !i.isBlind", ""),
 		mutant.One("GET and KEEPTTL are not blind", "pkg/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
 }
 
@@ -243,7 +244,7 @@ func TestRedisLimitMutants(t *testing.T) {
 	caughtBy(t, "./pkg/redis/commands", "TestScan_",
 		mutant.One("an unknown cursor starts over", "pkg/redis/commands/scan.go", "t.log.Warn()", `start = "~"; t.log.Warn()`))
 	caughtBy(t, redisEngine, "TestLargeElement_IsRejectedIfUnreadable",
-		mutant.One("an unreadable entry is rejected", redisEngine+"/large.go", "readMargin; size > limit", "readMargin; false"))
+		mutant.One("an unreadable entry is rejected", redisExecutor+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }
 
 func TestRedisDebuggingMutants(t *testing.T) {
