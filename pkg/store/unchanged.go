@@ -12,8 +12,8 @@ import (
 // key for long.
 const maxSearchedChanges = maxSteps
 
-// findsDeletion reports whether one of the conditions with [kv.TargetUnchanged] fails because a key in its range may have been
-// deleted since its revision. The existing keys are left to [resolver.matches]. One pass over the history serves all
+// findsDeletion reports whether one of the conditions with [kv.TargetUnchanged] fails because a key in its range may have
+// been deleted since its revision. The existing keys are left to [resolver.matches]. One pass over the history serves all
 // conditions, so that watching many keys does not multiply the work.
 func (r *resolver) findsDeletion(conditions []kv.Cond) (found bool) {
 	var keys map[string]kv.Revision

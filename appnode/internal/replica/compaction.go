@@ -60,8 +60,9 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 
 // watcherGrace delays the compaction of a revision that dominates the history, such as a flush.
 //
-// That revision exceeds the history's limit, so the next write would compact it, and its tombstones would be too many to keep.
-// A watcher that had not yet passed it could then not prove that it had missed nothing, even if it watches other keys.
+// That revision exceeds the history's limit, so the next write would compact it, and its tombstones would be too many to
+// keep. A watcher that had not yet passed it could then not prove that it had missed nothing, even if it watches other
+// keys.
 type watcherGrace struct {
 	previous historyState // before the latest batch
 

@@ -147,7 +147,7 @@ func TestBulkRead_SeesTTLsOfOneInstant(t *testing.T) {
 
 			reply := exec(f.Connect(), "PTTL K", keys)
 			ttls := strings.Fields(strings.Trim(reply, "[]"))
-			require.Equal(t, len(keys), len(ttls), ttls[:2])
+			require.Len(t, ttls, len(keys))
 			require.Len(t, slices.Compact(ttls), 1)
 			require.Equal(t, movedInPart > 0, strings.HasPrefix(reply, "[49"), ttls[0])
 		})

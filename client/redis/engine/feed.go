@@ -50,8 +50,8 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ *Feed, _ err
 	return res.Revision, f, nil
 }
 
-// AwaitDelivery waits until the feed has delivered all messages that were published before the call, or has ended. It is safe
-// for concurrent use.
+// AwaitDelivery waits until the feed has delivered all messages that were published before the call, or has ended. It is
+// safe for concurrent use.
 //
 // A feed does not advance while there are no messages, so waiting for it to reach the map's revision could take long.
 // Usually one read shows that there has been no message since its position.

@@ -60,8 +60,9 @@ const celeryJobs = "unacked"
 
 // isBookkeeping reports whether a writes a key in which a job library records its work, other than a new job.
 //
-// Their workers register themselves, and start and finish each job, in transactions that pop nothing. Only the names distinguish
-// those from the writes of sessions. Celery's results do not count, because they outlast their jobs and would use up the reserve.
+// Their workers register themselves, and start and finish each job, in transactions that pop nothing. Only the names
+// distinguish those from the writes of sessions. Celery's results do not count, because they outlast their jobs and would
+// use up the reserve.
 func isBookkeeping(a executor.Access) bool {
 	name := executor.DatabaseOf(a.Item.Key).NameOf(a.Item.Key)
 	if strings.HasPrefix(name, "rq:") {

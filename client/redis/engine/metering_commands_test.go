@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/redis/executor"
@@ -130,7 +130,7 @@ func meterCommands(m *meter) {
 			m.weighs = false
 
 			if _, isError := w.reply.(resp.ErrorReply); d.database == 0 {
-				assert.False(m.tb, isError || w.err != nil, "%v: %v %v", words, w.reply, w.err)
+				require.False(m.tb, isError || w.err != nil, "%v: %v %v", words, w.reply, w.err)
 			}
 			if testsize.Full() && d.database == 0 {
 				d.verifyAwkwardArguments(m, words)

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/engine"
@@ -51,7 +50,7 @@ func meterWideScripts(tb testing.TB, check func(work) error) {
 			_, m.weighs = tb.(*testing.T)
 
 			w := m.measureScript(script)
-			assert.NoError(tb, w.err, script)
+			require.NoError(tb, w.err, script)
 			return w
 		})
 	}
@@ -104,7 +103,7 @@ func meterLuaLibrary(m *meter) {
 
 		m.engine.SetMaxSteps(engine.DefaultMaxSteps)
 		w := m.measureScript(luaCase(function, args, "return (%s)"))
-		assert.Equal(m.tb, mustFail, w.reply == nil, "%v: %v %v", words, w.reply, w.err)
+		require.Equal(m.tb, mustFail, w.reply == nil, "%v: %v %v", words, w.reply, w.err)
 
 		if testsize.Full() && !mustFail {
 			m.verifyResults(function, args)

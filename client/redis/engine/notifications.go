@@ -18,8 +18,8 @@ import (
 // Nobody publishes keyspace notifications. Each proxy derives them from the map's history, in the watch that also carries
 // the messages. A subscriber therefore gets each once, in order and through a failover, whoever made the change.
 //
-// A change in the history has the events of the commands that caused it (events.go). One without any comes from a plain SET
-// or DEL, from another protocol, or from below feature level 4, and is named after its result.
+// A change in the history has the events of the commands that caused it ([executor.Call.Notify]). One without any comes from
+// a plain SET or DEL, from another protocol, or from below feature level 4, and is named after its result.
 
 // NotificationsSetting is the name of the setting in CONFIG.
 const NotificationsSetting = "notify-keyspace-events"
@@ -69,7 +69,11 @@ var (
 		collection.TypeSortedSet: keyevent.ZAdd,
 		collection.TypeStream:    keyevent.XAdd,
 	}
-	deleteEvents = map[kv.Cause]keyevent.Event{kv.Requested: keyevent.Del, kv.Expired: keyevent.Expired, kv.Evicted: keyevent.Evicted}
+	deleteEvents = map[kv.Cause]keyevent.Event{
+		kv.Requested: keyevent.Del,
+		kv.Expired:   keyevent.Expired,
+		kv.Evicted:   keyevent.Evicted,
+	}
 )
 
 // notifications iterates over the channels and payloads that report a change, whose [kv.Op.Events] are given.
@@ -111,7 +115,7 @@ func IsNotificationChannel(name string) bool {
 }
 
 // CheckEventChannel returns a [resp.Failure] if a channel or pattern selects only events that are never sent. name must
-// have passed [CheckChannel].
+// have passed [executor.CheckChannel].
 func CheckEventChannel(name string) error {
 	if event, isSelected := selectsEvent(name, keyevent.All()); !isSelected {
 		return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is never sent", event)

@@ -57,8 +57,8 @@ func (s *pollSet) take() map[executor.Poll]bool {
 	return polls
 }
 
-// RecordPolls updates the consumers of [executor.Call.NotePoll] until ctx is done. It reports no errors, because a consumer that it
-// could not update is noted again at its next poll.
+// RecordPolls updates the consumers of [executor.Call.NotePoll] until ctx is done. It reports no errors, because a consumer
+// that it could not update is noted again at its next poll.
 func (e *Engine) RecordPolls(ctx context.Context) {
 	for {
 		select {

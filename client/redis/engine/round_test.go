@@ -208,7 +208,8 @@ func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
 // The reservation's proxy has died. Only Redis writes to that key wait, and only until it expires.
 func TestReservation_DelaysOnlyWritesToItsKey(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(executor.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()), executor.PutOp(engine.ReservationKey("other", "0"), "", 0))
+		f.Write(executor.PutOp(engine.ReservationKey("hot", "0"), "", engine.ReservationTTL.Milliseconds()),
+			executor.PutOp(engine.ReservationKey("other", "0"), "", 0))
 		start := time.Now()
 		simple, script := f.Connect().DoAsync("INCR hot"), f.Connect().DoAsync(incrementScript("hot"), incrementScript("next"))
 

@@ -9,10 +9,10 @@ import (
 	"understudy.example/pkg/redis/executor"
 )
 
-// Some libraries take a job with one command, and store it elsewhere with the next. Sidekiq's scheduler moves it from a sorted
-// set to a queue, and Celery's worker records it as unacknowledged. In between, only the client has the job, and it drops
-// the job if the second write fails. In a full map, that write may therefore use the whole reserve. If even that is used up, it
-// waits for memory as it would for a primary.
+// Some libraries take a job with one command, and store it elsewhere with the next. Sidekiq's scheduler moves it from a
+// sorted set to a queue, and Celery's worker records it as unacknowledged. In between, only the client has the job, and it
+// drops the job if the second write fails. In a full map, that write may therefore use the whole reserve. If even that is
+// used up, it waits for memory as it would for a primary.
 
 // errAwaitsMemory makes a connection submit its program again, as after an outage.
 var errAwaitsMemory = problem.RetryLater(problem.Overloaded, "the map is full")

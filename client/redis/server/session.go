@@ -44,7 +44,8 @@ func (s *session) logIn(ctx context.Context) resp.Reply {
 	if s.admit(ctx) != nil {
 		s.closing = true
 		s.stats.rejectedConnections.Add(1)
-		return resp.Failuref(resp.CodeLimit, "max number of clients reached: close some, or raise the proxy's --memory and open file limit")
+		return resp.Failuref(resp.CodeLimit,
+			"max number of clients reached: close some, or raise the proxy's --memory and open file limit")
 	}
 
 	s.ctx = ctx

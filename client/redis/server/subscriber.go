@@ -56,8 +56,8 @@ func (s *subscriber) forgetRevision() {
 	s.isDrained = false
 }
 
-// drain waits for the messages that are still on their way, because their publishers have counted this client. If the cluster
-// rejects that, the client can still unsubscribe.
+// drain waits for the messages that are still on their way, because their publishers have counted this client. If the
+// cluster rejects that, the client can still unsubscribe.
 func (s *subscriber) drain() {
 	if len(s.topics) == 0 || s.isDrained {
 		return
@@ -267,6 +267,7 @@ func (s *subscriber) dropLagging() {
 func (s *subscriber) isRestricted() bool { return len(s.topics) > 0 && !s.out.resp3.Load() }
 
 func rejectWhileSubscribed(command string) resp.Reply {
-	return resp.Errorf("Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+	return resp.Errorf(
+		"Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
 		command)
 }

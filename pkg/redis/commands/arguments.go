@@ -37,7 +37,8 @@ func integerAtLeast(text string, least int64, rejection resp.ErrorReply) int64 {
 // negatableArg parses an integer whose sign selects a mode.
 func negatableArg(text string) int64 {
 	n := integerArg(text)
-	executor.Check(n != math.MinInt64, "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807")
+	executor.Check(n != math.MinInt64,
+		"ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807")
 	return n
 }
 

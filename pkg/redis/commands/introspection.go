@@ -111,8 +111,16 @@ func newCatalog(entries []*Entry) *catalog {
 	l := &catalog{byName: map[string]resp.Reply{}}
 	describe := func(name string, arity int, keys keyPositions, subcommands []resp.Reply) resp.Reply {
 		l.byName[name] = []resp.Reply{
-			name, int64(arity), flags[name], int64(keys.first), int64(keys.last), int64(keys.step),
-			resp.SetReply{}, resp.SetReply{}, resp.SetReply{}, subcommands,
+			name,
+			int64(arity),
+			flags[name],
+			int64(keys.first),
+			int64(keys.last),
+			int64(keys.step),
+			resp.SetReply{},
+			resp.SetReply{},
+			resp.SetReply{},
+			subcommands,
 		}
 		return l.byName[name]
 	}

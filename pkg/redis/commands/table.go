@@ -2,8 +2,8 @@
 // table of its commands. See https://redis.io/docs/latest/commands/.
 //
 // A command is a plain function, written as if it had the keys to itself. The caller of package executor reads
-// them, and commits the changes atomically afterwards, whether the command was sent alone, in a transaction or by a script. To add
-// one, write the function and add a row with its name, its arity and the position of its keys:
+// them, and commits the changes atomically afterwards, whether the command was sent alone, in a transaction or by a script.
+// To add one, write the function and add a row with its name, its arity and the position of its keys:
 //
 //	reader("hstrlen", 3, firstKey, hstrlen), // or writer, if it can modify a key
 //
@@ -16,8 +16,8 @@
 // A collection that the command has opened and modified is saved automatically, or deleted if it is empty. Finally, move
 // the name from unsupported.go to its flags in introspection.go, and run "make generate". Four rules apply:
 //
-//   - Never return an error. Raise it with [executor.Check] or [executor.Raise], as the parsers in arguments.go do, and do so
-//     before modifying an item.
+//   - Never return an error. Raise it with [executor.Check] or [executor.Raise], as the parsers in arguments.go do, and do
+//     so before modifying an item.
 //   - Change no data but the call's items and collections, because a command runs again after a conflict.
 //   - If Redis's keyspace notification has another name than the command, wrap the row in sending, or call
 //     [executor.Call.Notify].

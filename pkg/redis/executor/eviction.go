@@ -71,8 +71,8 @@ func (c *Call) applyEvictions() {
 	}
 }
 
-// checkFitsCache raises a [resp.Failure] if to is in a cache that could not keep the value of from. It would displace all other
-// keys and then be evicted itself, after MOVE has deleted the original.
+// checkFitsCache raises a [resp.Failure] if to is in a cache that could not keep the value of from. It would displace all
+// other keys and then be evicted itself, after MOVE has deleted the original.
 func (c *Call) checkFitsCache(from, to *Item) {
 	size := int64(len(from.peekContents().Text))
 	if root := from.Collection(); root != nil {

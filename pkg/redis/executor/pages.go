@@ -119,7 +119,8 @@ func (s *pageSource) Fetch(refs []collection.Ref) *collection.Page {
 
 	if pages[0] == nil || !refs[0].Matches(pages[0]) {
 		x.workspace.Log.Error().Str("key", kv.KeyText(s.key)).Str("page", s.idOf(refs[0]).Key()).Msg("Redis collection is corrupt")
-		x.Abort(resp.Failuref(resp.CodeUnavailable, "key %s has a missing or corrupt page: delete the key, or restore it from a backup",
+		x.Abort(resp.Failuref(resp.CodeUnavailable,
+			"key %s has a missing or corrupt page: delete the key, or restore it from a backup",
 			kv.Quote(s.database.NameOf(s.key))))
 		x.raiseIfAborted()
 	}

@@ -49,15 +49,19 @@ type Attempt struct {
 }
 
 func (a Attempt) isRejected() bool { return a.Outcome == ReadRejected || a.Outcome == CommitRejected }
+
 func (a Attempt) isReadTooLarge() bool {
 	return a.Outcome == ReadRejected && a.Code == problem.TooLarge
 }
+
 func (a Attempt) isCommitTooLarge() bool {
 	return a.Outcome == CommitRejected && a.Code == problem.TooLarge
 }
+
 func (a Attempt) isMapFull() bool {
 	return a.Outcome == CommitRejected && a.Code == problem.OutOfMemory
 }
+
 func (a Attempt) isStillWide() bool { return a.Outcome == WideRunEnded && a.Width == Wide }
 func (a Attempt) isSetback() bool   { return a.Outcome == Conflict || a.Outcome == Blocked }
 
