@@ -120,6 +120,48 @@ func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
 	}
 }
 
+func TestPutBack_RestoresKeyExactly(t *testing.T) {
+	const (
+		readList   = "LRANGE k 0 -1"
+		readScores = "ZRANGE k 0 -1 WITHSCORES"
+	)
+	large := strings.Repeat("x", collection.MaxElement+1)
+
+	for name, test := range map[string]struct{ prepare, pop, read, events string }{
+		"tail":          {"RPUSH k a b c d", "RPOP k 3", readList, "rpop rpush"},
+		"second key":    {"RPUSH k a b", "LMPOP 2 missing k LEFT COUNT 2", readList, "lpop del lpush"},
+		"large element": {"RPUSH k a " + large, "RPOP k", readList, "rpop rpush"},
+		"no element":    {"RPUSH k a", "LPOP k 0", readList, ""},
+		"set":           {"SADD k a", "SPOP k", "SMEMBERS k", "spop del sadd"},
+		"scores":        {"ZADD k -inf a 5e-324 NX 0.1 c 1e300 d inf e", "ZPOPMAX k 5", readScores, "zpopmax del zadd"},
+		"large member":  {"ZADD k 1 " + large + " 2 b", "ZPOPMIN k", readScores, "zpopmin zadd"},
+		"no member":     {"ZADD k 1 a", "ZPOPMIN k 0", readScores, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				events, c := listenToEvents(f), f.Connect()
+				c.Do("SELECT 3")
+				c.Call(strings.Fields(test.prepare)...)
+				c.Do("CONFIG SET notify-keyspace-events EA")
+				want := c.Do(test.read)
+
+				// The worker leaves while the pop's read is on its way back.
+				proxy := f.AddProxy(3 * time.Millisecond)
+				worker := proxy.Connect()
+				worker.Do("SELECT 3")
+				worker.Send(test.pop + "\r\n")
+				time.Sleep(5 * time.Millisecond)
+				require.NoError(f.T, worker.Conn.Close())
+				time.Sleep(time.Second)
+
+				require.Equal(f.T, want, c.Do(test.read))
+				require.Equal(f.T, test.events, strings.NewReplacer("event@3:", "", " k", "", ",", "").Replace(events()))
+				require.NotContains(f.T, proxy.Log(), "failed to put back")
+			})
+		})
+	}
+}
+
 // halfClosedConn is the connection of a client that has sent its input and shut down its side, but still reads.
 type halfClosedConn struct {
 	net.Conn

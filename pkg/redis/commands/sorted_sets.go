@@ -301,6 +301,9 @@ func popMembers(c *executor.Call, key int, e end, count int64) []resp.Reply {
 	z := c.OpenSortedSet(key)
 	span := e.span(z.Collection, count)
 	members := holdMembers(c, z, span)
+	if len(members) == 0 { // There is nothing to put back, and ZADD would reject that.
+		return memberReplies(nil, true)
+	}
 	z.Remove(span)
 
 	c.Notify(key, e.choose(keyevent.ZPopMin, keyevent.ZPopMax))
