@@ -342,7 +342,7 @@ func TestBulkCommit_DetectsOtherProtocols(t *testing.T) {
 
 func TestBulkCommit_LimitsNetWrites(t *testing.T) {
 	testsize.FullOnly(t)
-	const bytesPerPut = 40 + 8 + 80 // the operation, its key and its value
+	const bytesPerPut = 40 + 1 + 8 + 80 // the operation, its event, its key and its value
 	value := blob(80)
 
 	for count, fits := range map[int]bool{kv.MaxTxn/bytesPerPut - 16: true, kv.MaxTxn/bytesPerPut + 1: false} {
