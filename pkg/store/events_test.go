@@ -33,7 +33,7 @@ func TestEvents_AreStoredOnlyIfTheyCanBeSent(t *testing.T) {
 		p.write(kv.Op{Kind: kv.OpDelete, Key: "k", Events: "c"})
 
 		require.Equal(t, encode(t, p.primary.ReadView()), encode(t, reload(t, p.standby).ReadView()))
-		require.Equal(t, test.want != nil, p.standby.history.hadEvents, "older releases must read the snapshot")
+		require.Equal(t, test.want != nil, p.standby.usesLevel4, "older releases must read the snapshot")
 		for _, m := range []*Map{p.primary, p.standby, reload(t, p.standby)} {
 			require.Equal(t, test.want, redisEventsSince(t, m, start, true), "%+v", test)
 			require.Empty(t, redisEventsSince(t, m, start, false), "an older proxy could not decode them")

@@ -179,7 +179,7 @@ func (s *state) estimateSteps(t *kv.Txn, meter *Meter) (steps int64) {
 			steps += s.history.compactionSteps(op.At)
 		case kv.OpRestore:
 			steps += int64(len(op.Value) / itemSteps) // The entries are not parsed yet and may be small.
-		case kv.OpRange, kv.OpGrant: // [Map.check] meters reads in its trial run.
+		case kv.OpRange, kv.OpGrant, kv.OpCall: // [Map.check] meters reads in its trial run.
 		}
 	}
 	return steps

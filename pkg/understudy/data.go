@@ -326,6 +326,8 @@ func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv
 		err = problem.Errorf(problem.BadRequest, "transaction is for a different map: use the client returned by Map")
 	case !t.ID.IsZero():
 		err = problem.Errorf(problem.BadRequest, "transaction ID must be empty: use the IdempotencyKey option")
+	case t.IsCall():
+		err = problem.Errorf(problem.BadRequest, "only the local proxy can send calls")
 	case t.AllowReadLease:
 		err = problem.Errorf(problem.BadRequest, "only the local proxy can use read leases: leave AllowReadLease unset")
 	case !o.id.IsZero() && !t.Writes() && len(t.If)+len(t.Then)+len(t.Else) > 0:

@@ -193,7 +193,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	next := store.NextRecord{
 		Time:      m.created.UnixNano() + int64(time.Since(m.created)),
-		UnixMilli: time.Now().UnixMilli(),
+		WallClock: time.Now(),
 		Clock:     m.expiryClock(),
 		Level:     m.level,
 	}

@@ -70,6 +70,7 @@ type request struct {
 
 	isWrite      bool       // txn can modify the map
 	pendingID    *pendingID // nil for reads and caller-supplied IDs
+	hasAttempted bool       // an attempt has been made
 	maybeApplied bool       // an attempt may have been applied, with an unknown result
 
 	lastTarget Target // target of the last failed attempt
@@ -173,6 +174,8 @@ func (c *Client) executeTxn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, erro
 // outcome is unknown and the caller may retry with the key.
 func (r *request) releaseID(err error) {
 	switch {
+	case err == nil && r.txn.IsCall() && r.txnRes.Replicas == 0: // Without a record, it has not kept its session alive.
+		r.pendingID.finish()
 	case err == nil:
 		r.pendingID.finishApplied(r.txnRes.Seq, r.start)
 	case problem.CodeOf(err) == problem.OutcomeUnknown:
@@ -268,6 +271,14 @@ func randomOverloadDelay() time.Duration { return overloadDelay/2 + rand.N(overl
 
 // attempt sends the request once. If retry is false, err is the final result.
 func (r *request) attempt(ctx context.Context, rt *route) (retry bool, err error) {
+	// The earlier attempt may still arrive. Unless this one is recorded, that could take effect after the caller has been
+	// told that nothing happened.
+	if r.maybeApplied && r.hasAttempted && r.txn.IsFirstAttempt {
+		r.txn = new(*r.txn)
+		r.txn.IsFirstAttempt = false
+	}
+	r.hasAttempted = true
+
 	if r.pendingID != nil {
 		txn := *r.txn // The caller owns the original, and an earlier attempt may still use the last copy.
 		txn.ID = r.pendingID.id()
