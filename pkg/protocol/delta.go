@@ -139,5 +139,5 @@ func (c *MapConfig) equal(o *MapConfig) bool {
 		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.InMaintenance, o.InMaintenance) &&
 		slices.Equal(c.Members, o.Members) && slices.Equal(c.AsyncStandbys, o.AsyncStandbys) &&
 		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Pinned == o.Pinned &&
-		c.DegradedFailoverAt.Equal(o.DegradedFailoverAt)
+		c.DegradedFailoverAt.Equal(o.DegradedFailoverAt) && c.CrashedAt.Equal(o.CrashedAt)
 }

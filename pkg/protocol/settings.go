@@ -49,6 +49,9 @@ type Settings struct {
 	Paused       bool     `json:"paused,omitempty"` // disables automatic failover
 	// Topology selects how records reach the standbys: Star or Chain.
 	Topology string `json:"topology"`
+	// OffersDisabled makes primaries decline all offers, so that every Redis command runs in a proxy. It may be set only
+	// from [LevelRedisWrites], because an older monitor halts on the field.
+	OffersDisabled bool `json:"offers_disabled,omitzero"`
 }
 
 // DefaultSettings returns the default settings, which the documented failover times assume.
@@ -138,6 +141,8 @@ func (s Settings) List() []Setting {
 		{"heartbeat-expiry", s.HeartbeatExpiry.String(), "time without a heartbeat before a node is suspected"},
 		{"retries", strconv.Itoa(s.Retries), "failed probes before a suspected node is declared down"},
 		{"retry-interval", s.RetryInterval.String(), "interval between probes"},
+		{"offers-disabled", strconv.FormatBool(s.OffersDisabled),
+			"whether Redis commands run only in proxies, never in the primary"},
 		{"paused", strconv.FormatBool(s.Paused), "whether automatic failover is paused"},
 	}
 }

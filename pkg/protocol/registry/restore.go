@@ -98,6 +98,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 
 	reg.Settings = e.Metadata.Settings
 	reg.Settings.Paused = before.Settings.Paused // A backup taken during maintenance must not disable failover.
+	reg.Settings.OffersDisabled = before.Settings.OffersDisabled
 	reg.Users = protocol.Users{Version: reg.Users.Version + 1}
 	for _, u := range e.Metadata.Users {
 		user := protocol.User{Name: u.Name, Passwords: u.Passwords}

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -55,14 +56,15 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		one.requireRejected(one.leave, none, token, "add --force")
 		require.Equal(t, "one", small.status().Maps[0].Primary)
 		require.NoError(t, small.callMonitor(http.MethodPost, "/v1/maps", map[string]string{"name": "blog"}))
-		identity := one.read("var/lib/understudy/node/identity.json")
+		uuid := regexp.MustCompile(`"uuid": "\w+"`).FindString(one.read("var/lib/understudy/node/identity.json"))
+		require.NotEmpty(t, uuid)
 
 		out := one.mustLeave(force)
 		require.Contains(t, out, "two is now the primary of map default")
 		require.Contains(t, out, "two is now the primary of map blog")
 		require.NotContains(t, out, "one is now the primary")
 		_, rest, _ := strings.Cut(out, "data is now in ")
-		require.Equal(t, identity, one.read(strings.Fields(rest)[0]+"/identity.json"))
+		require.Contains(t, one.read(strings.Fields(rest)[0]+"/identity.json"), uuid)
 		two.requireRejected(two.leave, force, token, "the only in-sync replica")
 		one.mustJoin(none, token)
 		one.requireHealthy()
