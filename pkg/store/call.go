@@ -23,7 +23,7 @@ const maxCallWriteSteps = 128_000
 type Call interface {
 	// Run evaluates them. It may be called repeatedly, and must have no lasting effect.
 	Run(r *Reader) CallResult
-	// Reject replaces the result of the latest Run, whose writes the map does not accept, with one that has none.
+	// Reject replaces the result of the latest Run, which the map does not accept, with short verdicts and no writes.
 	Reject() CallResult
 	// OnRecord reports that the latest result has a record.
 	OnRecord()
@@ -65,34 +65,31 @@ func (m *Map) executeCall(meter *Meter, t *kv.Txn, record *txnRecord, next NextR
 		meter.Pace(result.Steps)
 	}
 
-	writes := &kv.Txn{Then: result.Writes}
-	if len(reader.due) > 0 || m.mustAnnounceClock(writes, next.Clock) {
+	if len(reader.due) > 0 || m.mustAnnounceClock(&kv.Txn{Then: result.Writes}, next.Clock) {
 		return m.expireFirst(reader.due, next, meter, buf)
 	}
-	if len(result.Writes) > 0 && m.planCallWrites(record, writes, &next, meter) != nil {
+
+	// Workers poll empty queues all day. Such a request is a read, unless another copy of it could still write.
+	eval := Evaluation{Dedup: use, Revision: m.revision}
+	isRead := func() bool { return t.IsFirstAttempt && len(result.Writes) == 0 && !result.NeedsRecord }
+	if !isRead() && next.Call != nil && m.planCall(record, result, &next, &eval.Dedup, meter) != nil {
 		result = next.Call.Reject()
 	}
 
 	ops := make([]kv.Op, len(result.Verdicts), len(result.Verdicts)+1)
 	for i, verdict := range result.Verdicts {
 		ops[i] = kv.Op{Kind: kv.OpCall, Value: verdict}
-		meter.returnedBytes += len(verdict)
 	}
 	if len(result.Writes) > 0 {
 		ops = append(ops, kv.Op{Kind: kv.OpTxn, Txn: record.txn})
 	}
 	record.txn = &kv.Txn{Then: ops}
 
-	// Workers poll empty queues all day. Such a request is a read, unless another copy of it could still write.
-	eval := Evaluation{Dedup: use, Revision: m.revision}
-	if t.IsFirstAttempt && len(result.Writes) == 0 && !result.NeedsRecord {
+	if isRead() {
 		eval.Outcome = (&executor{state: &m.state}).txn(record.txn)
 		return eval, buf, nil
 	}
 
-	if eval.Err = m.admitResponse(record, &eval.Dedup, meter); eval.Err != nil {
-		return eval, buf, nil
-	}
 	eval.Recorded = true
 	buf, err := m.record(&eval, record, next.Position, meter, buf)
 	eval.unrevised = true
@@ -102,8 +99,10 @@ func (m *Map) executeCall(meter *Meter, t *kv.Txn, record *txnRecord, next NextR
 	return eval, buf, err
 }
 
-// planCallWrites is [Map.plan] for the writes of a call, which must pass every check of an ordinary transaction.
-func (m *Map) planCallWrites(record *txnRecord, writes *kv.Txn, next *NextRecord, meter *Meter) error {
+// planCall is [Map.plan] for a call's writes, which must pass every check of an ordinary transaction. Its verdicts count as
+// returned entries.
+func (m *Map) planCall(record *txnRecord, result CallResult, next *NextRecord, use *DedupUse, meter *Meter) error {
+	writes := &kv.Txn{Then: result.Writes}
 	if err := writes.Check(); err != nil {
 		return err
 	}
@@ -111,7 +110,14 @@ func (m *Map) planCallWrites(record *txnRecord, writes *kv.Txn, next *NextRecord
 	limited := NewMeter(maxCallWriteSteps, interrupter{})
 	err := m.plan(record, writes, next, &limited)
 	meter.Pace(limited.steps)
-	return cmp.Or(err, limited.err)
+	if err := cmp.Or(err, limited.err); err != nil {
+		return err
+	}
+
+	for _, verdict := range result.Verdicts {
+		meter.returnedBytes += len(verdict)
+	}
+	return m.admitResponse(record, use, meter)
 }
 
 // onlyVerdicts removes the result of a call's writes, which its sender does not need, from the outcome of t.
@@ -164,14 +170,14 @@ func (r *Reader) Range(key, end string) iter.Seq[kv.Entry] {
 	}
 }
 
-// Holds reports whether all the conditions hold, which must be valid and concern keys that have been read.
-func (r *Reader) Holds(conditions []kv.Cond) bool {
+// Holds reports whether all the conditions hold, which must be valid and concern keys that have been read. The caller
+// must count the steps.
+func (r *Reader) Holds(conditions []kv.Cond) (_ bool, steps int64) {
 	limited := NewMeter(maxCallWriteSteps, interrupter{})
 	resolved, err := r.state.resolve(&kv.Txn{If: conditions}, &limited)
-	r.meter.Pace(limited.steps)
 
 	_, holds := takenBranch(resolved)
-	return holds && err == nil
+	return holds && err == nil, limited.steps
 }
 
 func (r *Reader) noteIfDue(p *packed) bool {

@@ -33,6 +33,8 @@ func removalLabels() (labels []string) {
 type Metrics struct {
 	syncDuration  prometheus.Histogram
 	duplicates    prometheus.Counter
+	barredOffers  *prometheus.CounterVec
+	offerPanics   prometheus.Counter
 	removals      *prometheus.CounterVec
 	streamedBytes prometheus.Counter
 	relayedBytes  prometheus.Counter
@@ -73,6 +75,11 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
 	m.duplicates = m.counter("dedup_cache_hits_total",
 		"Retried writes served from the deduplication cache.")
+	m.barredOffers = m.counterVec("offers_barred_total",
+		"Requests with Redis commands that this primary has left to their proxy without trying them, by reason.",
+		"reason", barFeatureLevel.String(), barDisabled.String(), barNoStandby.String(), barRecentCrash.String())
+	m.offerPanics = m.counter("offer_panics_total",
+		"Requests with Redis commands that this primary has left to their proxy after a bug.")
 	m.removals = m.counterVec("standby_removals_total",
 		"Standbys removed from the in-sync set at this primary's request, by reason.",
 		"reason", removalLabels()...)

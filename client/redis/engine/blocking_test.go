@@ -95,6 +95,14 @@ func TestBlocking_LimitsWatchedKeys(t *testing.T) {
 	})
 }
 
+// addLaggingProxy returns a proxy whose pop commits after 9 ms, just before [startBlocked] returns. It learns that later.
+func addLaggingProxy(f *redistest.Fixture) *redistest.Proxy {
+	if f.Primary != nil {
+		return f.AddProxy(9 * time.Millisecond)
+	}
+	return f.AddProxy(3 * time.Millisecond) // It reads first.
+}
+
 func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
 	for _, test := range []struct{ prepare, pop, concurrent, read, want string }{
 		{"RPUSH k a b c", "LPOP k;LPOP k 2", "PING", "LRANGE k 0 -1;TTL k", `["a" "b" "c"]; 99`},
@@ -104,12 +112,11 @@ func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
 		{"RPUSH k a", "MULTI;LPOP k;EXEC", "PING", "LLEN k", "0"},
 		{"RPUSH k a", "RPOPLPUSH k active", "PING", "LLEN k;LLEN active", "0; 1"},
 	} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunUnmixed(t, func(f *redistest.Fixture) {
 			c := f.Connect()
 			c.Do(test.prepare, "EXPIRE k 100")
 
-			// The pop commits after 9 ms, and its proxy learns that after 12.
-			worker := startBlocked(f.AddProxy(3*time.Millisecond), strings.ReplaceAll(test.pop, ";", "\r\n"))
+			worker := startBlocked(addLaggingProxy(f), strings.ReplaceAll(test.pop, ";", "\r\n"))
 			require.NoError(f.T, worker.Conn.Close())
 			require.Contains(f.T, []string{"0; 0", "1; 1"}, c.Do("EXISTS k", "LLEN k"))
 			c.Do(test.concurrent)
@@ -205,13 +212,13 @@ func TestPop_RepliesBeforeNextCommandWaits(t *testing.T) {
 }
 
 func TestPop_IsPutBackOnceThereIsSpace(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
 		f.Map.LimitBytes(300 << 10)
 		c, large := f.Connect(), strings.Repeat("x", 200<<10)
 		require.Equal(f.T, "1", c.Call("RPUSH", "q", large))
 
-		worker := startBlocked(f.AddProxy(3*time.Millisecond), "LPOP q")
-		time.Sleep(6 * time.Millisecond) // It also reads a page.
+		worker := startBlocked(addLaggingProxy(f), "LPOP q")
+		time.Sleep(6 * time.Millisecond) // In the proxy, it also reads a page.
 		require.NoError(f.T, worker.Conn.Close())
 		require.Equal(f.T, "1", c.Call("RPUSH", "q", large))
 		time.Sleep(time.Second)
@@ -248,14 +255,14 @@ func TestPop_DoesNotShareHugeCommit(t *testing.T) {
 }
 
 func TestPop_IsPutBackBehindOneThatNeverFits(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		c.Do("RPUSH small job", "SADD large job")
 
 		// The map has no space for the set, which is put back first. Slow rejections keep the attempts few.
-		p := f.AddProxy(3 * time.Millisecond)
+		p := addLaggingProxy(f)
 		p.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if t.Writes() && p.Commits.Load() > 1 && strings.Contains(string(kv.AppendTxn(nil, t)), "large") {
+			if t.Writes() && !t.IsCall() && p.Commits.Load() > 1 && strings.Contains(string(kv.AppendTxn(nil, t)), "large") {
 				time.Sleep(5 * time.Second)
 				return problem.Errorf(problem.OutOfMemory, "full")
 			}

@@ -201,7 +201,7 @@ func TestBulkRead_StartsOverAfterCompaction(t *testing.T) {
 // Undeclared keys need validation, unless the script reads them at one revision.
 func TestBulkRead_NeedsNoLockForUndeclaredKeys(t *testing.T) {
 	const script = `local t = {} for i = 0, 199 do t[i + 1] = 'k:' .. i end return #table.concat(redis.call('mget', unpack(t)))`
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		fillKeys(f, 200)
 		limitRequests(f, func(int) {})
 		require.Equal(t, "200", f.Connect().Call("EVAL", script, "0"))

@@ -3,6 +3,7 @@ package engine_test
 import (
 	"context"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -36,8 +37,9 @@ func TestCommit_IsNotRepeatedIfOutcomeIsUnknown(t *testing.T) {
 // The commit is lost in a long outage. As in package routing, only a withdrawable write learns that it was not applied.
 func TestCommit_OutlastsOutage(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
+		var writes atomic.Int64
 		f.Intercept(func(ctx context.Context, t *kv.Txn) error {
-			if !t.Writes() || f.Commits.Load() > 1 {
+			if !t.Writes() || writes.Add(1) > 1 {
 				return nil
 			}
 

@@ -26,7 +26,7 @@ func usesLevel4(t *kv.Txn) bool {
 
 func TestLevel_DecidesWhatRequestsContain(t *testing.T) {
 	for _, level := range []protocol.FeatureLevel{0, protocol.LevelRedisWrites - 1, protocol.LevelRedisWrites} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			f.Map.SetLevel(level)
 			var isUsed atomic.Bool
 			f.Intercept(func(_ context.Context, t *kv.Txn) error {

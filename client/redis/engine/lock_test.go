@@ -35,7 +35,7 @@ func TestDeferLock_KeepsLongerPause(t *testing.T) {
 // The holder stalls before its commit, and another proxy takes the lock. The first must not renew, release or take that one.
 func TestWriteLock_BelongsToSuccessor(t *testing.T) {
 	const successorTime = 3 * engine.LockTTL
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		beforeWideCommit(f, func(run int) {
 			if run == 1 {
 				f.Write(executor.PutOp(redisformat.LockKey, "", successorTime.Milliseconds()))
@@ -50,7 +50,7 @@ func TestWriteLock_BelongsToSuccessor(t *testing.T) {
 }
 
 func TestWriteLock_ExpiresIfHolderIsUnreachable(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		start := time.Now()
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			if isLocked(f) {
@@ -69,7 +69,7 @@ func TestWriteLock_ExpiresIfHolderIsUnreachable(t *testing.T) {
 
 // A distant proxy's write waits for the first of two wide programs, and commits before the second.
 func TestWriteLock_YieldsBetweenPrograms(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		other := f.AddProxy(2 * time.Millisecond).Connect()
 		var waiting <-chan string
 		beforeWideCommit(f, func(run int) {
@@ -86,7 +86,7 @@ func TestWriteLock_YieldsBetweenPrograms(t *testing.T) {
 
 // The batch that has reserved the key waits for the lock, so the holder must not wait for it in turn.
 func TestWriteLock_OverridesReservations(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Write(executor.PutOp(engine.ReservationKey("n", "0"), "", engine.ReservationTTL.Milliseconds()))
 
 		start := time.Now()
@@ -96,7 +96,7 @@ func TestWriteLock_OverridesReservations(t *testing.T) {
 }
 
 func TestWriteLock_IsRenewedUntilCommit(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		runs := beforeWideCommit(f, func(int) { time.Sleep(2 * engine.LockTTL) })
 		require.Equal(f.T, "1", f.Connect().Do(wideIncrement))
 		require.Equal(f.T, 1, *runs)
@@ -109,7 +109,7 @@ func TestWriteLock_IsRenewedUntilCommit(t *testing.T) {
 func loseKeys(f *redistest.Fixture, keys []string) (commits *int) {
 	commits = new(int)
 	f.Intercept(func(_ context.Context, t *kv.Txn) error {
-		if t.Writes() && len(t.Then) > 10 && len(keys) > 0 {
+		if t.Writes() && len(t.If)+len(t.Then) > 3 && len(keys) > 0 {
 			f.Write(executor.OpsFor(kv.OpDelete, keys[:2])...)
 			keys = keys[2:]
 			if isLocked(f) || *commits > 0 {
@@ -127,7 +127,7 @@ func TestWriteLock_DeletesKeysThatKeepExpiring(t *testing.T) {
 		{`EVAL "return redis.call('unlink', unpack(KEYS))" 60 NAMES`},
 		{`EVAL "for _, k in ipairs(redis.call('keys', 'k:*')) do redis.call('del', k) end" 0`},
 	} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			keys := fillKeys(f, 60)
 			commits := loseKeys(f, keys)
 
@@ -172,7 +172,7 @@ func TestWriteLock_TimeoutFailsProgramAndDelaysNext(t *testing.T) {
 	const readTime = 3 * engine.LockTTL // The lock expires during the last read.
 
 	for _, leaves := range []bool{false, true} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			start := time.Now()
 			f.BeforeRange(func() {
 				if isLocked(f) && time.Since(start) < engine.MaxLockTime {
@@ -216,7 +216,7 @@ func TestWriteLock_OutageIsNoTimeout(t *testing.T) {
 
 // The transaction is not wide, but takes the lock after repeated conflicts. Its commit then arrives too late.
 func TestWriteLock_TimeoutFailsContendedProgram(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		keys := fillKeys(f, 60)
 		deletion := "DEL " + strings.Join(keys, " ")
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {

@@ -46,7 +46,7 @@ func joinReplies(replies []<-chan string) string {
 }
 
 func TestMerger_GivesEachConnectionItsReply(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		mergeEagerly(f)
 		require.Equal(f.T, "OK; 5; nil", joinReplies(sendTogether(f, "MSET a x b 2", "INCRBY c 5", "SET d 1 XX")))
 		require.Equal(f.T, `["x" "2"]; 0; "5"`, joinReplies(sendTogether(f, "MGET a b", "EXISTS d", "GET c")))

@@ -101,7 +101,7 @@ func newMeter(tb testing.TB, check func(work) error) *meter {
 	tb.Cleanup(func() { require.NoError(tb, e.Close()) })
 
 	table := commands.NewTable(busyHost{}, zerolog.Nop())
-	return &meter{tb: tb, engine: e, table: table, scripts: scripting.NewRunner(table, memory, zerolog.Nop()), check: check}
+	return &meter{tb: tb, engine: e, table: table, scripts: scripting.NewRunner(table, scripting.ProxyMemory(memory)), check: check}
 }
 
 // execute runs a call as a program, and returns its reply.

@@ -110,7 +110,7 @@ func TestNotifications_AreLimitedForOneKeyAndCommit(t *testing.T) {
 }
 
 func TestNotifications_NameOnlyResultsBeforeUpgradeIsFinalized(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Map.SetLevel(protocol.LevelRedisWrites - 1)
 		events, c := listenToEvents(f), f.Connect()
 		c.Do("CONFIG SET notify-keyspace-events EA")

@@ -154,7 +154,7 @@ func TestMissingPage_IsReadAtRootsRevision(t *testing.T) {
 }
 
 func TestMissingPage_FailsOnlyItsKey(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		fill(f.AddProxy(0).Connect(), "RPUSH", "q", 500)
 		f.Write(kv.Op{Kind: kv.OpDelete, Key: internalKeys(f, "page/")[0]})
 

@@ -159,7 +159,9 @@ func TestPolls_AreUnaffectedByFailingUpdate(t *testing.T) {
 				if !t.Writes() {
 					return nil
 				}
-				time.Sleep(delay)
+				if !t.IsCall() { // Routing does not retry a rejected offer.
+					time.Sleep(delay)
+				}
 				return problem.Errorf(code, "no writes")
 			})
 		}
@@ -249,7 +251,7 @@ func TestPolls_RecreateNothing(t *testing.T) {
 		"SET s text":               `GET s => "text"`,
 	} {
 		t.Run(command, func(t *testing.T) {
-			redistest.Run(t, func(f *redistest.Fixture) {
+			redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 				c, rival := addIdleConsumer(f), f.AddProxy(0).Connect()
 				f.BeforeNextCommit(func() { rival.Do(command) })
 

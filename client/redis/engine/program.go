@@ -25,6 +25,7 @@ type Program struct {
 	width     retry.Width // see wide.go
 	wideErr   error       // why it was narrowed, if so
 	large     largeState
+	offer     offerState
 	rejection *sharedRejection // nil outside a pipeline
 	demand    demand           // of its latest execution in a pipeline
 

@@ -46,7 +46,7 @@ func TestReadLease_AffectsOnlyReads(t *testing.T) {
 }
 
 func TestReadLease_CannotStarveWriterWithoutEffect(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(executor.PutOp("hot", "", 0))
 			return nil

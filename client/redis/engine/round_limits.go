@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
@@ -33,19 +32,6 @@ func (u *roundUsage) charge(x *execution, accesses []executor.Access) {
 	u.replyBytes += resp.ReplyBytes(x.program.Reply)
 	u.writtenBytes += int(max(0, x.Written))
 	for _, access := range accesses {
-		u.writtenBytes += overhead(access)
+		u.writtenBytes += access.Overhead()
 	}
-}
-
-// overhead estimates the bytes that a write adds to the commit or the undo log, beyond what [executor.Usage.Written] counts.
-func overhead(a executor.Access) int {
-	if !a.IsWrite() {
-		return 0
-	}
-
-	bytes := kv.EntryCost + len(a.Item.Key) + len(a.Before().NewText())
-	if c := a.Item.Collection(); c != nil && a.Before().Writes() == 0 {
-		bytes += int(min(c.Bytes(), int64(collection.DefaultGeometry.InlineBytes)))
-	}
-	return bytes
 }

@@ -59,7 +59,7 @@ func inOneRound(f *redistest.Fixture, commands ...string) []string {
 }
 
 func TestRound_CommitsProgramsTogether(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		replies := inOneRound(f, incrementScript("a"), incrementScript("b"), incrementScript("b", "a"), strlenScript+"a")
 		require.Equal(f.T, []string{"1", "1", "2", "1"}, replies)
 		require.EqualValues(f.T, 1, f.Commits.Load())
@@ -68,7 +68,7 @@ func TestRound_CommitsProgramsTogether(t *testing.T) {
 
 // The reader and the second writer depend on the first one, so all three run again. The program on another key does not.
 func TestRound_RepeatsOnlyDependentPrograms(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.BeforeNextCommit(func() { f.Write(executor.PutOp("a", "100", 0)) })
 		replies := inOneRound(f, incrementScript("a", "b"), incrementScript("other"), "GETEX a", incrementScript("c", "b"))
 		require.Equal(f.T, []string{"1", "1", `"101"`, "2"}, replies)
@@ -103,7 +103,7 @@ func TestRound_AbortsWatchAfterEarlierProgramsWrite(t *testing.T) {
 
 // The two keys are always equal, but the script reads them at different times.
 func TestRound_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			n := strconv.FormatInt(f.Reads.Load(), 10)
 			f.Write(executor.PutOp("a", n, 0), executor.PutOp("b", n, 0))
@@ -127,7 +127,7 @@ func TestRound_ServesReaderFromSnapshot(t *testing.T) {
 }
 
 func TestRound_IsolatesRejectedProgram(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error { return rejectHugeWrite(t) })
 		replies := inOneRound(f, incrementScript("a"), incrementScript("huge", "a"), "GETEX huge", incrementScript("a"))
 		require.Equal(f.T, []string{"1", "-OOM map is full", "nil", "2"}, replies)
@@ -149,7 +149,7 @@ func TestRound_SplitsLargePrograms(t *testing.T) {
 
 // A client of another protocol ignores reservations, and changes the key before every commit.
 func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.SetLatency(20 * time.Millisecond)
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(executor.PutOp("hot", "0", 0))
@@ -167,7 +167,7 @@ func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 
 // The second program shares a key with one that another protocol's client starves, so they form a commit unit.
 func TestCommitter_SeparatesBystanderFromStarvedProgram(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(executor.PutOp("hot", "0", 0))
 			return nil
@@ -225,7 +225,7 @@ func TestReservation_DelaysOnlyWritesToItsKey(t *testing.T) {
 
 // A script that no longer writes when its turn comes, such as a limiter at its limit, must not leave its reservation behind.
 func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && reservations(f) == 0 {
 				f.Write(kv.Op{Kind: kv.OpPut, Key: "n", Increment: true, Value: "1"})
@@ -280,7 +280,7 @@ func TestReservation_StopsCommitInFlight(t *testing.T) {
 
 // A younger batch commits with the one that has reserved its key, or a hot key would get one commit for each batch.
 func TestReservation_IsSharedWithinRound(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		var younger <-chan string
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && reservations(f) == 0 {
@@ -378,7 +378,7 @@ func TestProgram_ReadsOnlyValuesThatItNeeds(t *testing.T) {
 
 // The key is deleted between the read of its existence and that of its value.
 func TestProgram_ValidatesValueThatItReadLater(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Write(executor.PutOp("a", "1", 0))
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			if f.Reads.Load() == 3 {
@@ -443,7 +443,7 @@ func TestOutage_DoesNotCountAsContention(t *testing.T) {
 
 // The first command starts the committer on its own goroutine, and must run again. Its next round includes a slow commit.
 func TestRound_DoesNotDelayConnectionThatStartedIt(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.SetLatency(time.Millisecond)
 		f.Intercept(func(_ context.Context, txn *kv.Txn) error {
 			f.Write(executor.PutOp("hot", "", 0))

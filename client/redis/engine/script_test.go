@@ -77,7 +77,7 @@ func TestListing_LetsScriptDeleteMatches(t *testing.T) {
 		until cursor == 0
 		return deleted`
 
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		var puts []kv.Op
 		for i := range 50_000 {
 			puts = append(puts, executor.PutOp(fmt.Sprintf("wp:%d:%d", i, i%10), "", 0))

@@ -18,7 +18,7 @@ var replyTooMuchWork = "-" + executor.ErrTooMuchWork.Error()
 
 func TestWork_LimitsTransaction(t *testing.T) {
 	for spare, want := range map[int64]string{-1: replyTooMuchWork + "; nil", 0: `[1 1]; "1"`, 1: `[1 1]; "1"`} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			f.Engine.SetMaxSteps(2*engine.IncrementSteps + spare)
 			c := f.Connect()
 			c.Do("WATCH a", "MULTI", "INCR a", "INCR b")
@@ -42,7 +42,7 @@ func TestWork_CountsElementsAndPatterns(t *testing.T) {
 }
 
 func TestWork_CountsRegistersAndBits(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Engine.SetMaxSteps(2e5)
 		c := f.Connect()
 		require.Equal(f.T, "1; 1; 0; 1", c.Do("PFADD h a", "PFCOUNT h", "SETBIT b 200000 1", "BITCOUNT b"))
@@ -148,7 +148,7 @@ func TestUnion_HoldsOnlyNewMembers(t *testing.T) {
 
 // Each command allocates little, but takes long for its size. The budget allows a hundred ordinary ones.
 func TestWork_CountsComputation(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Engine.SetMaxSteps(2e5)
 		c := f.Connect()
 		c.Do("GEOADD places 0 0 origin")

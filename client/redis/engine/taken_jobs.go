@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"strings"
 
 	"understudy.example/pkg/kv"
@@ -29,68 +30,36 @@ const (
 	allowanceSlack = 1 << 10
 )
 
-// sizeChange describes the writes of an execution.
-type sizeChange struct {
-	removed      int64 // bytes, from lists and sorted sets
-	added        int64 // bytes, to collections
-	shortensList bool
-	storesString bool
-	recordsJob   bool // it has added to [celeryJobs], which uses another connection than the pop
-}
-
-func sizeChangeOf(accesses []executor.Access) (change sizeChange) {
-	bytes := func(c *collection.Collection) int64 {
-		if c == nil {
-			return 0
-		}
-		return c.Bytes()
-	}
-
-	for _, a := range accesses {
-		it := a.Item
-		if !a.IsWrite() || !it.HasNewValue() {
-			continue
-		}
-
-		before, after := a.Before().Collection(), it.Collection()
-		switch growth := bytes(after) - bytes(before); {
-		case it.Exists && it.IsString():
-			change.storesString = true
-		case growth > 0:
-			change.added += growth
-			change.recordsJob = change.recordsJob || (after.Type() == collection.TypeHash && strings.HasSuffix(it.Key, celeryJobs))
-		case growth < 0 && (before.Type() == collection.TypeList || before.Type() == collection.TypeSortedSet):
-			change.removed -= growth
-			change.shortensList = change.shortensList || before.Type() == collection.TypeList
-		}
-	}
-	return change
-}
-
 // apply accounts for an execution, and reports whether that has stored a job that was taken before.
 //
 // A rate limiter removes entries too, and must not let the producers on its connection use up the reserve. It gets nothing
 // if it adds its own in the same program, and otherwise no more than it has freed. The strings of sessions and caches never
 // count as jobs.
-func (a *allowance) apply(change sizeChange, pops bool) (storesJob bool) {
+func (a *allowance) apply(change executor.SizeChange, pops bool) (storesJob bool) {
 	switch {
-	case change.added == 0 && change.removed > 0:
-		a.removed += change.removed
+	case change.Added == 0 && change.Removed > 0:
+		a.removed += change.Removed
 		earned := a.removed
-		if pops || change.shortensList {
+		if pops || change.ShortensList {
 			earned = allowanceRatio*a.removed + allowanceSlack
 		}
 		a.bytes = max(a.bytes, earned) // A scheduler may remove a small index entry between taking its job and storing it.
-	case change.added > 0 && change.added <= a.bytes && !change.storesString:
-		a.bytes -= change.added
+	case change.Added > 0 && change.Added <= a.bytes && !change.StoresString:
+		a.bytes -= change.Added
 		return true
 	}
-	return change.recordsJob
+	return false
+}
+
+// recordsJob reports whether a has added to [celeryJobs], which uses another connection than the pop.
+func recordsJob(a executor.Access) bool {
+	return strings.HasSuffix(a.Item.Key, celeryJobs) && a.Growth() > 0 && a.Item.Collection().Type() == collection.TypeHash
 }
 
 // noteReserveUse lowers b's share of the reserve to that of p, which has made these accesses.
 func (b *batch) noteReserveUse(p *Program, accesses []executor.Access) {
-	p.storesJob = b.allowance.apply(sizeChangeOf(accesses), p.Pops) && !p.Pops
+	isAllowed := b.allowance.apply(executor.SizeChangeOf(accesses), p.Pops)
+	p.storesJob = (isAllowed || slices.ContainsFunc(accesses, recordsJob)) && !p.Pops
 	p.allowanceLeft = b.allowance.bytes
 	if !p.Pops && !p.storesJob {
 		b.reserveShare = min(b.reserveShare, reserveShareOf(accesses))

@@ -21,7 +21,7 @@ func TestTrial_ReadsUndeclaredKeysTogether(t *testing.T) {
 	const snapshotAndValidation = 2
 
 	for keys, reads := range map[int]int{15: 15, 16: 16, 17: 17, 16 + 512: 17, 16 + 513: 18} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			for i := range keys {
 				f.Write(executor.PutOp(fmt.Sprint("token", i+1), "1", 0))
 			}

@@ -48,7 +48,7 @@ func TestReadUndeclared_IsValidated(t *testing.T) {
 			"SORT ids BY k:* LIMIT 0 1":           `["7"]; nil`,
 			"SORT ids BY k:* LIMIT 0 1 STORE out": `1; "7"`,
 		} {
-			redistest.Run(t, func(f *redistest.Fixture) {
+			redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 				c := fillSortable(f, count)
 				change := sync.OnceFunc(func() { f.Write(executor.PutOp("k:7", "0", 0)) })
 				wasLocked := false

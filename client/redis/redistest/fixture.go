@@ -1,7 +1,7 @@
 // Package redistest runs Redis servers on an in-memory map, for the tests of the packages under client/redis. Tests send
 // real commands, and can delay, fail or interleave the requests that reach the map. Start with [Run].
 //
-// The package may import server and the packages below it. Only tests may import it.
+// The package may import server, the packages below it, and the evaluator. Only tests may import it.
 package redistest
 
 import (
@@ -21,8 +21,10 @@ import (
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/offer"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )
@@ -36,8 +38,9 @@ const (
 
 // Fixture is a cluster with one map and one proxy.
 type Fixture struct {
-	T   *testing.T
-	Map *fakemap.Map
+	T       *testing.T
+	Map     *fakemap.Map
+	Primary *Primary // nil if its proxies make no offers
 	*Proxy
 }
 
@@ -52,18 +55,46 @@ type Proxy struct {
 
 	mu         sync.Mutex // guards the fields below
 	rejections []string
+	verdicts   map[offer.Reason]int
 	log        strings.Builder
 }
 
-// Run runs test in virtual time.
+// Run runs test in virtual time, once for each [Path].
 func Run(t *testing.T, test func(f *Fixture)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { test(New(t)) })
+	paths := []Path{InProxy, InPrimary}
+	if testsize.Full() {
+		paths = append(paths, Mixed)
+	}
+
+	for _, path := range paths {
+		t.Run(string(path), func(t *testing.T) { RunOn(t, path, test) })
+	}
 }
 
-// New returns a fixture, in real time unless the caller has a bubble.
-func New(t *testing.T) *Fixture {
+// RunUnmixed is like [Run] for a test that must know the path of each program.
+func RunUnmixed(t *testing.T, test func(f *Fixture)) {
+	t.Helper()
+	for _, path := range []Path{InProxy, InPrimary} {
+		t.Run(string(path), func(t *testing.T) { RunOn(t, path, test) })
+	}
+}
+
+// RunOn is like [Run] for a test that concerns only one path.
+func RunOn(t *testing.T, path Path, test func(f *Fixture)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) { test(NewOn(t, path)) })
+}
+
+// New returns a fixture that runs all programs in its proxies, in real time unless the caller has a bubble.
+func New(t *testing.T) *Fixture { return NewOn(t, InProxy) }
+
+// NewOn is like [New] for any path.
+func NewOn(t *testing.T, path Path) *Fixture {
 	f := &Fixture{T: t, Map: fakemap.New("app1")}
+	if path != InProxy {
+		f.Primary = newPrimary(f, path)
+	}
 	f.Proxy = f.AddProxy(0)
 	return f
 }
@@ -86,8 +117,14 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 	p := &Proxy{Link: newLink(f.Map, latency), T: f.T}
 
 	o := p.defaultOptions(f.Map)
+	if f.Primary != nil {
+		o.Engine.Release = release
+	}
 	change(&o)
 	p.Engine = engine.New(o.Engine)
+	if f.Primary != nil {
+		f.Primary.connect(p, o.Engine)
+	}
 	o.Server.Engine = p.Engine
 	p.Server = server.Endpoint{Server: server.New(o.Server), Users: access.SharedPassword(Password)}
 
@@ -106,10 +143,11 @@ func (p *Proxy) defaultOptions(m *fakemap.Map) Options {
 	log := zerolog.New(logWriter{p})
 	return Options{
 		Engine: engine.Options{
-			Service: p.Link,
-			FindMap: func(context.Context) (kv.MapID, error) { return protocol.DefaultMap, nil },
-			Memory:  Memory,
-			Log:     log,
+			Service:   p.Link,
+			FindMap:   func(context.Context) (kv.MapID, error) { return protocol.DefaultMap, nil },
+			Memory:    Memory,
+			OnVerdict: p.countVerdict,
+			Log:       log,
 		},
 		Server: server.Options{
 			HomeMap: protocol.DefaultMapName,
@@ -139,6 +177,24 @@ func (p *Proxy) Rejections() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.rejections)
+}
+
+func (p *Proxy) countVerdict(reason offer.Reason) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.verdicts == nil {
+		p.verdicts = map[offer.Reason]int{}
+	}
+	p.verdicts[reason]++
+}
+
+// TakeVerdicts returns the number of verdicts with each reason since its last call.
+func (p *Proxy) TakeVerdicts() map[offer.Reason]int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	verdicts := p.verdicts
+	p.verdicts = nil
+	return verdicts
 }
 
 // Log returns the JSON lines that the proxy has logged.

@@ -101,9 +101,11 @@ func (l *Link) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := l.awaitPrimary(ctx); err != nil {
 		return nil, err
 	}
-	if t.Writes() {
+	switch {
+	case t.IsCall(): // Only its result tells.
+	case t.Writes():
 		l.Commits.Add(1)
-	} else {
+	default:
 		l.Reads.Add(1)
 	}
 
@@ -120,10 +122,17 @@ func (l *Link) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 
 	res, err := settings.backend.Txn(ctx, t)
-	if err == nil {
-		l.BytesRead.Add(int64(res.Size()))
+	if err != nil {
+		return nil, err
 	}
-	return res, err
+
+	l.BytesRead.Add(int64(res.Size()))
+	if t.IsCall() && res.Replicas > 0 {
+		l.Commits.Add(1)
+	} else if t.IsCall() {
+		l.Reads.Add(1)
+	}
+	return res, nil
 }
 
 // Range implements [kv.Service].

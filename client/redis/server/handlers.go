@@ -32,7 +32,6 @@ const (
 	beforeLogin                  // the command needs no password
 	whileSubscribed              // a subscriber may send it in RESP2
 	withKeys                     // it can name keys, although its entry declares none
-	noScript                     // see [commands.Entry.NoScript]
 )
 
 func (h handler) has(flag handlerFlags) bool { return h.flags&flag != 0 }
@@ -45,46 +44,48 @@ func Commands() []*commands.Entry {
 
 // newCommandTable returns all commands, and the handlers of those that this package executes.
 func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[*commands.Entry]handler) {
+	byName := map[string]handler{
+		"select":   {onTransaction((*transaction).selectDatabase), immediate},
+		"dbsize":   {(*conn).dbsize, 0},
+		"flushdb":  {(*conn).flush, 0},
+		"flushall": {(*conn).flush, 0},
+
+		"subscribe":    {onSubscriber((*subscriber).subscribe, presence.Channel), whileSubscribed},
+		"psubscribe":   {onSubscriber((*subscriber).subscribe, presence.Pattern), whileSubscribed},
+		"ssubscribe":   {onSubscriber((*subscriber).subscribe, presence.ShardChannel), whileSubscribed},
+		"unsubscribe":  {onSubscriber((*subscriber).unsubscribe, presence.Channel), whileSubscribed},
+		"punsubscribe": {onSubscriber((*subscriber).unsubscribe, presence.Pattern), whileSubscribed},
+		"sunsubscribe": {onSubscriber((*subscriber).unsubscribe, presence.ShardChannel), whileSubscribed},
+
+		"multi":   {onTransaction((*transaction).multi), immediate},
+		"exec":    {onTransaction((*transaction).exec), immediate},
+		"discard": {onTransaction((*transaction).discard), immediate},
+		"watch":   {onTransaction((*transaction).watch), immediate | withKeys},
+		"unwatch": {onTransaction((*transaction).unwatch), immediate},
+
+		"eval":       {(*conn).eval, immediate | withKeys},
+		"evalsha":    {(*conn).eval, immediate | withKeys},
+		"eval_ro":    {(*conn).eval, immediate | withKeys},
+		"evalsha_ro": {(*conn).eval, immediate | withKeys},
+		"script":     {(*conn).script, 0},
+
+		"auth":   {onSession((*session).auth), beforeLogin},
+		"hello":  {onSession((*session).hello), beforeLogin},
+		"quit":   {(*conn).quit, immediate | beforeLogin | whileSubscribed},
+		"client": {(*conn).client, 0},
+		"wait":   {(*conn).wait, 0},
+
+		"monitor": {(*conn).monitor, 0},
+		"slowlog": {(*conn).slowlog, 0},
+	}
+
 	table := commands.NewTable(h, log)
 	handlers := map[*commands.Entry]handler{}
-	add := func(category, name string, arity int, run func(*conn, []string) resp.Reply, flags handlerFlags) {
-		entry := commands.Declare(name, arity)
-		entry.NoScript = flags&noScript != 0
-		table.Add(category, entry)
-		handlers[entry] = handler{run, flags}
+	for _, entry := range table.Supported() {
+		if entry.Run == nil {
+			handlers[entry] = byName[entry.Name]
+		}
 	}
-
-	add("Databases", "select", 2, onTransaction((*transaction).selectDatabase), immediate)
-	add("Databases", "dbsize", 1, (*conn).dbsize, 0)
-	add("Databases", "flushdb", -1, (*conn).flush, 0)
-	add("Databases", "flushall", -1, (*conn).flush, 0)
-
-	add("Pub/sub", "subscribe", -2, onSubscriber((*subscriber).subscribe, presence.Channel), whileSubscribed|noScript)
-	add("Pub/sub", "psubscribe", -2, onSubscriber((*subscriber).subscribe, presence.Pattern), whileSubscribed|noScript)
-	add("Pub/sub", "ssubscribe", -2, onSubscriber((*subscriber).subscribe, presence.ShardChannel), whileSubscribed|noScript)
-	add("Pub/sub", "unsubscribe", -1, onSubscriber((*subscriber).unsubscribe, presence.Channel), whileSubscribed|noScript)
-	add("Pub/sub", "punsubscribe", -1, onSubscriber((*subscriber).unsubscribe, presence.Pattern), whileSubscribed|noScript)
-	add("Pub/sub", "sunsubscribe", -1, onSubscriber((*subscriber).unsubscribe, presence.ShardChannel), whileSubscribed|noScript)
-
-	add("Transactions", "multi", 1, onTransaction((*transaction).multi), immediate|noScript)
-	add("Transactions", "exec", -1, onTransaction((*transaction).exec), immediate|noScript)
-	add("Transactions", "discard", 1, onTransaction((*transaction).discard), immediate|noScript)
-	add("Transactions", "watch", -2, onTransaction((*transaction).watch), immediate|withKeys|noScript)
-	add("Transactions", "unwatch", 1, onTransaction((*transaction).unwatch), immediate|noScript)
-
-	for _, name := range []string{"eval", "evalsha", "eval_ro", "evalsha_ro"} {
-		add("Scripts", name, -3, (*conn).eval, immediate|withKeys|noScript)
-	}
-	add("Scripts", "script", -2, (*conn).script, noScript)
-
-	add("Connections", "auth", -2, onSession((*session).auth), beforeLogin|noScript)
-	add("Connections", "hello", -1, onSession((*session).hello), beforeLogin|noScript)
-	add("Connections", "quit", -1, (*conn).quit, immediate|beforeLogin|whileSubscribed|noScript)
-	add("Connections", "client", -2, (*conn).client, noScript)
-	add("Connections", "wait", 3, (*conn).wait, 0)
-
-	add("Monitoring", "monitor", 1, (*conn).monitor, noScript)
-	add("Monitoring", "slowlog", -2, (*conn).slowlog, 0)
 	return table, handlers
 }
 

@@ -40,6 +40,9 @@ type pipeline struct {
 	programs []*engine.Program
 	slots    []replySlot // one for each program
 	running  []replySlot // those of the programs that [pipeline.flush] has yet to finish
+	offered  int         // how many of the first programs have been offered; see pipeline_offers.go
+	// overlapsUntil is how long the client counts as one that sends commands without waiting for earlier replies.
+	overlapsUntil time.Time
 	// inputBytes is how much input has been read since the first of the programs.
 	inputBytes int
 	// failedAfter is the latency of a query that has failed, until [pipeline.respond] counts it.
@@ -97,22 +100,28 @@ func (p *pipeline) respond(r resp.Reply) {
 	last.following = append(last.following, r)
 }
 
-// extendOrFlush prepares for a read of up to size bytes. It flushes the batch if that is full, or the read might wait.
-func (p *pipeline) extendOrFlush(size int) {
-	isFull := len(p.programs) >= maxBatchPrograms || p.inputBytes >= maxBatchInputBytes
-	if len(p.programs) > 0 && !isFull {
+// extendOrSubmit prepares for a read of up to size bytes. It offers or flushes the batch if that is full, or the read might
+// wait.
+func (p *pipeline) extendOrSubmit(size int) {
+	mayContinue := p.collectOffers() && len(p.programs) < maxBatchPrograms && p.inputBytes < maxBatchInputBytes
+	if mayContinue && len(p.programs) > p.offered {
 		p.in.collectPending()
 		if ready := p.in.ready(); ready > 0 {
 			p.inputBytes += min(size, ready)
 			return
 		}
 	}
-	p.flush()
+
+	if !mayContinue || !p.offerRest() {
+		p.flush()
+	}
 }
 
 // flush executes the programs in order, and adds the replies to the output.
 func (p *pipeline) flush() {
 	defer p.budget.releasePipeline()
+	p.awaitOffers()
+
 	programs := p.programs
 	p.running = p.slots
 	p.programs, p.slots = nil, nil
@@ -134,6 +143,9 @@ func (p *pipeline) flush() {
 		start = time.Now()
 		finished := p.executeSome(programs[:min(window, len(programs))])
 		latency += time.Since(start)
+		if finished == len(programs) {
+			p.detectOverlap(programs)
+		}
 		p.deliver(programs[:finished], p.running, latency)
 		if finished > 0 {
 			latency = 0

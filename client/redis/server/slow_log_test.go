@@ -105,7 +105,7 @@ func TestSlowLog_IncludesListingInsideProgram(t *testing.T) {
 }
 
 func TestSlowLog_ShowsSlowestCommandOfTransaction(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		script := prepareSlowScript(f)
 		f.SetLatency(5 * time.Millisecond)
 		c := f.Connect()

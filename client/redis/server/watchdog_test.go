@@ -61,7 +61,7 @@ func TestOutage_KeepsLongPipelineInOrder(t *testing.T) {
 
 // The requests never return, as when a commit waits for its outcome.
 func TestOutage_FreesConnectionsOfDepartedClients(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(ctx context.Context, _ *kv.Txn) error {
 			<-ctx.Done()
 			return problem.Errorf(problem.NoPrimary, "canceled")

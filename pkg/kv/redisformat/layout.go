@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cespare/xxhash/v2"
+
 	"understudy.example/pkg/kv"
 )
 
@@ -14,8 +16,10 @@ const (
 	ReservedPrefix = "understudy-redis/"
 	// PresencePrefix begins the keys in which running proxies record their subscribers and named clients.
 	PresencePrefix = ReservedPrefix + "presence/"
+	// ReservationPrefix begins the keys with which proxies take turns. See [ReservationsOf].
+	ReservationPrefix = ReservedPrefix + "reservation/"
 	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest reservation of the empty key.
-	LockKey = ReservedPrefix + "reservation/ef46db3751d8e999/!"
+	LockKey = ReservationPrefix + "ef46db3751d8e999/!"
 	// NumDatabases is the number of databases.
 	NumDatabases = 16
 	// DatabasesPrefix begins every [Folder].
@@ -166,3 +170,9 @@ var keyPrefixes = func() (prefixes []string) {
 
 // IsInternal reports whether key is under [ReservedPrefix], and is not a client's key in one of the databases.
 func IsInternal(key string) bool { return SkipInternal(key) != key }
+
+// ReservationsOf returns the prefix of a key's reservations, each of which ends with its priority. Only those with a
+// deadline count.
+func ReservationsOf(key string) string {
+	return ReservationPrefix + strconv.FormatUint(xxhash.Sum64String(key), 16) + "/"
+}

@@ -47,8 +47,14 @@ func countReplies(t *testing.T, replies [][]string) map[string]int {
 func TestConcurrentRuns_GetDistinctTimes(t *testing.T) {
 	const script = ` "local a, b = redis.call('time'), redis.call('time'); assert(a[2] == b[2]); return a[1] * 1e6 + a[2]" 0`
 
-	redistest.Run(t, func(f *redistest.Fixture) {
-		replies := slices.Concat(runConcurrently("EVAL"+script, f.Proxy), runConcurrently("EVAL_RO"+script, f.Proxy))
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+		replies := runConcurrently("EVAL"+script, f.Proxy)
+		if f.Primary == nil { // Otherwise the two commands run in different processes.
+			replies = append(replies, runConcurrently("EVAL_RO"+script, f.Proxy)...)
+		} else {
+			replies = append(replies, runConcurrently("EVAL"+script, f.AddProxy(0))...)
+		}
+
 		require.Len(f.T, countReplies(f.T, replies), 2*concurrentRuns)
 		for _, times := range replies {
 			require.True(f.T, slices.IsSorted(times), times)

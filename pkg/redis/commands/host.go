@@ -39,7 +39,7 @@ func addHostCommands(t *Table, host Host) {
 	t.addAll("Connections", []executor.Command{
 		reader("ping", -1, nil, ping),
 		reader("echo", 2, nil, echo),
-		reader("time", 1, nil, currentTime),
+		{Name: "time", Arity: 1, Run: currentTime, ReadOnly: true, ReadsClock: true},
 	})
 	t.addAll("Monitoring", []executor.Command{
 		reader("info", -1, nil, h.info),
@@ -54,6 +54,7 @@ type hostCommands struct{ Host }
 func (h hostCommands) info(c *executor.Call) resp.Reply {
 	const infoSteps, byteSteps = 100_000, 10
 
+	c.RequireProxy()
 	text, err := h.Info(c.Database(), c.Args[1:], !c.IsInProgram())
 	if err != nil {
 		executor.Raise(resp.ReplyForError(err))
@@ -76,6 +77,7 @@ func (h hostCommands) config(c *executor.Call) resp.Reply {
 
 	const settingsSteps, lowerCaseSteps = 3000, 20
 
+	c.RequireProxy()
 	c.Spend(settingsSteps)
 	var patterns []string
 	for _, pattern := range c.Args[2:] {

@@ -91,6 +91,7 @@ type catalog struct {
 func introspectionCommand(t *Table) executor.Command {
 	load := sync.OnceValue(func() *catalog { return newCatalog(t.Supported()) })
 	return reader("command", -1, nil, func(c *executor.Call) resp.Reply {
+		c.RequireProxy()
 		r := load().run(c)
 		c.Spend(int64(resp.ReplyBytes(r))) // The reply is shared, but each of its elements is still visited.
 		return r

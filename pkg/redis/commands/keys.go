@@ -274,7 +274,7 @@ func ttlCommand(name string, unit timeUnit) executor.Command {
 		}
 		return (milliseconds + unit.milliseconds/2) / unit.milliseconds
 	}
-	return executor.Command{Name: name, Arity: 2, Keys: firstKey, Run: run, ReadOnly: true}
+	return executor.Command{Name: name, Arity: 2, Keys: firstKey, Run: run, ReadOnly: true, ReadsClock: unit.isAbsolute}
 }
 
 // countSucceeded returns how many conditional operations found their condition true.

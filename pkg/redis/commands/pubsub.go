@@ -43,6 +43,8 @@ func (h hostCommands) spublish(c *executor.Call) resp.Reply {
 // PUBSUB NUMSUB|SHARDNUMSUB [channel ...]
 // PUBSUB NUMPAT
 func (h hostCommands) pubsub(c *executor.Call) resp.Reply {
+	c.RequireProxy()
+
 	switch subcommand := keyword(c.Args[1]); {
 	case subcommand == "NUMPAT" && len(c.Args) == 2:
 		return int64(len(h.allTopics(c, presence.Pattern)))

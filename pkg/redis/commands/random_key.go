@@ -21,6 +21,8 @@ type keySampler struct {
 
 // RANDOMKEY
 func (s *keySampler) randomKey(c *executor.Call) resp.Reply {
+	c.RequireProxy()
+
 	start := s.start(c.Database())
 	name, next := drawKey(c, start)
 	if name == nil && start != "" { // The keys from there on have been deleted.

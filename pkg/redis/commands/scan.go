@@ -37,6 +37,10 @@ func listKeys(c *executor.Call) resp.Reply {
 func (t *cursorTable) scan(c *executor.Call) resp.Reply {
 	cursor := cursorArg(c.Args[1])
 	o := parseScanOptions(c.Args[2:])
+	if cursor != 0 { // The primary lists everything at once, and so never returns one either.
+		c.RequireProxy()
+	}
+
 	start, ok := t.resume(cursor)
 	if !ok {
 		t.log.Warn().Func(logs.Sampled()).Msg("restarting Redis SCAN: its cursor is from another proxy, or has been evicted")

@@ -89,6 +89,7 @@ func NewTable(host Host, log zerolog.Logger) *Table {
 	t.Add("Databases", &Entry{Command: reader("randomkey", 1, nil, new(keySampler).randomKey), ListsKeys: true})
 	addHostCommands(t, host)
 	t.Add("Connections", &Entry{Command: introspectionCommand(t)})
+	addConnectionCommands(t)
 	return t
 }
 

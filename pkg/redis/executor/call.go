@@ -225,6 +225,17 @@ func (c *Call) OpenStream(i int) collection.Stream {
 	return collection.Stream{Collection: c.Open(i, collection.TypeStream)}
 }
 
+// RequireProxy must be called before the command uses the state of the proxy. In the primary, it ends the program.
+func (c *Call) RequireProxy() {
+	if x := c.execution; x != nil && x.InPrimary {
+		x.Abort(ErrNeedsProxy)
+		x.raiseIfAborted()
+	}
+}
+
+// FixedReply returns the reply of a call from [FixedCall], and otherwise nil.
+func (c *Call) FixedReply() resp.Reply { return c.reply }
+
 // Source returns that of the call's execution.
 func (c *Call) Source() Source { return c.execution.Source }
 

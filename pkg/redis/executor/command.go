@@ -41,7 +41,11 @@ type Command struct {
 	// OnlyDeletes marks a command that deletes its keys whatever they contain, and reports only how many existed.
 	OnlyDeletes bool
 
-	ScriptHash string // with IsScript: the SHA-1 of its text, in hexadecimal
+	// ReadsClock marks a command whose reply must agree with the clock of the programs that write.
+	ReadsClock bool
+
+	ScriptText string // with IsScript
+	ScriptHash string // the SHA-1 of that text, in hexadecimal
 	// HasPlaceholders marks a copy of a command with MayEvict, for a call whose large arguments were not all received. None
 	// of them is stored.
 	HasPlaceholders bool

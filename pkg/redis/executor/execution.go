@@ -1,6 +1,8 @@
 package executor
 
 import (
+	"errors"
+	"math"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -11,13 +13,20 @@ import (
 var ErrProgramTooLarge = resp.MemoryLimitf(
 	"the values or the reply exceed an eighth of the proxy's --memory, or 256 MiB: nothing was applied; raise --memory")
 
+// ErrNeedsProxy ends a program in the primary that depends on the state of its client's proxy.
+var ErrNeedsProxy = errors.New("the program must run in the proxy")
+
 // Options configures an [Execution]. Source, Now and Limits are required.
 type Options struct {
 	Source Source
 	Now    time.Time // see [Call.Now]
 	Limits Limits
 
-	IsTrial           bool  // see [Call.IsTrial]; the source may set it during the run
+	// InPrimary is set for a program that runs again in its proxy if it fails. Commands then must not shorten their results
+	// to fit the limits.
+	InPrimary bool
+
+	IsTrial           bool  // it sees wrong data, and so must leave no trace; the source may set it during the run
 	IsMapFull         bool  // see [Call.IsMapFull]
 	AllowsBlindWrites bool  // see [Item.IgnoreStored]
 	LargeRejection    error // if set, no large value can be stored, for that reason
@@ -167,6 +176,9 @@ func (x *Execution) maxWritten() int64 {
 
 // ReplyBytes returns how much of its limit on replies the program had used before this command, and that limit.
 func (c *Call) ReplyBytes() (used, limit int) {
+	if c.execution.InPrimary {
+		return c.execution.Bytes, math.MaxInt32
+	}
 	return c.execution.Bytes, c.execution.Limits.Bytes
 }
 
@@ -176,6 +188,9 @@ func (c *Call) ShouldStop() bool {
 	const ratio = 4
 
 	x := c.execution
+	if x.InPrimary {
+		return false
+	}
 	return x.Written > x.maxWritten()/ratio || x.Reads > x.Limits.Reads/ratio || x.Steps > x.Limits.Steps/ratio
 }
 

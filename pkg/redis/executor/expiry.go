@@ -9,14 +9,14 @@ import "understudy.example/pkg/kv"
 type Expiry struct {
 	TTL       int64      // in milliseconds
 	UnixMilli int64      // the time that the client has given instead of a TTL, or 0
-	deadline  kv.Instant // of the stored key that it was read from, or 0
+	Deadline  kv.Instant // of the stored key that it was read from, or 0
 }
 
 // Put returns a put of a key with this expiry.
 func (e Expiry) Put(key, value string) kv.Op {
 	op := PutOp(key, value, e.TTL)
 	op.ExpiresAt = e.UnixMilli
-	op.Deadline = e.deadline
+	op.Deadline = e.Deadline
 	return op
 }
 
@@ -36,7 +36,7 @@ func (i *Item) Expiry() Expiry {
 		i.user.Source.LoadTTL(i)
 	}
 	i.Stored.WasTTLUsed = true
-	return Expiry{TTL: i.Stored.TTL, deadline: i.Stored.Version.Deadline}
+	return Expiry{TTL: i.Stored.TTL, Deadline: i.Stored.Version.Deadline}
 }
 
 // TTL returns the TTL in milliseconds, or 0 if the key is permanent or missing.

@@ -14,6 +14,7 @@ import (
 
 // PageID identifies a page in the map.
 type PageID struct {
+	Owner  uint64 // see [Workspace.Owner]
 	Folder redisformat.Folder
 	ID     collection.ID
 	Name   collection.PageName
@@ -72,16 +73,16 @@ func (c *PageCache) Add(id PageID, value string) *collection.Page {
 }
 
 // Apply records a change that has committed.
-func (c *PageCache) Apply(change *collection.Change) {
+func (c *PageCache) Apply(owner uint64, change *collection.Change) {
 	scope := change.Scope
 	c.mu.Lock()
 	for _, name := range change.Dropped {
-		c.pages.Remove(PageID{scope.Folder, scope.ID, name})
+		c.pages.Remove(PageID{owner, scope.Folder, scope.ID, name})
 	}
 	c.mu.Unlock()
 
 	for i, value := range change.Pages {
-		c.Add(PageID{scope.Folder, scope.ID, change.Name(i)}, value)
+		c.Add(PageID{owner, scope.Folder, scope.ID, change.Name(i)}, value)
 	}
 }
 
@@ -93,7 +94,7 @@ type pageSource struct {
 }
 
 func (s *pageSource) idOf(ref collection.Ref) PageID {
-	return PageID{s.database.Folder(), ref.ID, ref.Name}
+	return PageID{s.x.workspace.Owner, s.database.Folder(), ref.ID, ref.Name}
 }
 
 // Cached implements [collection.Source].

@@ -25,7 +25,7 @@ type Poll struct {
 
 // NotePoll reports that a consumer has found nothing in g, a group of the ith key. It writes nothing, and may be repeated.
 func (c *Call) NotePoll(i int, g collection.Group, name string) {
-	if _, isDue := dueConsumer(c, g, name); isDue && !c.IsTrial() {
+	if _, isDue := dueConsumer(c, g, name); isDue && !c.execution.IsTrial {
 		// The names may be parts of a script's large strings.
 		p := Poll{c.database, strings.Clone(c.Items[i].Key), strings.Clone(g.Name), strings.Clone(name)}
 		if result := &c.execution.program.Result; len(result.Polls) < maxProgramPolls {

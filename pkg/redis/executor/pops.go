@@ -6,6 +6,9 @@ import (
 	"understudy.example/pkg/redis/resp"
 )
 
+// PutBackCommands lists the commands that can undo a pop.
+var PutBackCommands = []string{"lpush", "rpush", "sadd", "zadd"}
+
 // PutBack describes how to undo a pop whose reply the client will not get.
 type PutBack struct {
 	Args     []string // of the command that returns the elements
@@ -17,8 +20,8 @@ type PutBack struct {
 // MarkPop records that the client must get the reply in order to process an element, although it cannot be put back.
 func (c *Call) MarkPop() { c.execution.program.Pops = true }
 
-// NotePop records that the command is about to take elements from its ith key. They are returned by the command with the
-// given name, followed by the key and by args.
+// NotePop records that the command is about to take elements from its ith key. They are returned by name, one of
+// [PutBackCommands], followed by the key and by args.
 func (c *Call) NotePop(i int, name string, args func() []string) {
 	p := c.execution.program
 	p.Pops = true

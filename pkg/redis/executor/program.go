@@ -26,6 +26,7 @@ type Result struct {
 	Wait        *Wait    // if a blocking command has found nothing
 	Evictions   []Eviction
 	Polls       []Poll
+	Logs        []LogLine
 	WritesLarge bool
 }
 

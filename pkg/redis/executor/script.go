@@ -1,6 +1,12 @@
 package executor
 
-import "understudy.example/pkg/redis/resp"
+import (
+	"strings"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/redis/resp"
+)
 
 // This file has the methods of [Call] for a command with [Command.IsScript].
 
@@ -29,8 +35,21 @@ func (c *Call) Err() error { return c.execution.err }
 // ChargeReply accounts for a part of the script's reply, and aborts the program if it is beyond its limits.
 func (c *Call) ChargeReply(bytes int) { c.execution.Charge(bytes) }
 
-// IsTrial reports whether this run only predicts the script's keys. It sees wrong data, so it must have no visible effect.
-func (c *Call) IsTrial() bool { return c.execution.IsTrial }
+// LogLine is a message of a script for the proxy's log.
+type LogLine struct {
+	Level zerolog.Level
+	Text  string
+}
+
+// maxLogLines limits the messages of one execution. The log samples far fewer.
+const maxLogLines = 64
+
+// Log adds a message to the program's result, unless that has too many.
+func (c *Call) Log(level zerolog.Level, text string) {
+	if x := c.execution; !x.IsTrial && len(x.program.Logs) < maxLogLines {
+		x.program.Logs = append(x.program.Logs, LogLine{level, strings.Clone(text)})
+	}
+}
 
 // Tracer receives the commands that a program's scripts call. Its methods are called by one goroutine at a time, and delay
 // the other programs of the round.

@@ -16,6 +16,9 @@ func (a Access) Before() *Item {
 	return &Item{Key: a.Item.Key, Stored: a.Item.Stored, Exists: a.Item.Stored.Exists}
 }
 
+// IsFirst reports whether the log has no earlier access to the item.
+func (a Access) IsFirst() bool { return a.saved == nil }
+
 // IsWrite reports whether the item has been modified since the access.
 func (a Access) IsWrite() bool { return a.Item.writes > a.Before().writes }
 

@@ -13,6 +13,7 @@ import (
 // before it. It is not safe for concurrent use.
 type Workspace struct {
 	Pages    *PageCache
+	Owner    uint64 // separates its pages from those of other maps in the cache
 	Geometry collection.Geometry
 	Log      zerolog.Logger
 

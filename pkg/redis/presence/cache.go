@@ -2,6 +2,7 @@ package presence
 
 import (
 	"iter"
+	"strconv"
 	"strings"
 	"sync/atomic"
 
@@ -20,13 +21,47 @@ func ListHeaders() kv.Op {
 type Peers struct {
 	byID  map[string]*peer
 	meter Meter
+
+	stale   Buckets // see [Peers.WithStale]
+	onStale func()
 }
 
 // A Meter is called for each record that a search examines, and may panic to end the search. It may be nil.
 type Meter func()
 
 // WithMeter returns the same records with a meter, because a search can examine many more than it returns.
-func (p *Peers) WithMeter(meter Meter) *Peers { return &Peers{byID: p.byID, meter: meter} }
+func (p *Peers) WithMeter(meter Meter) *Peers {
+	metered := *p
+	metered.meter = meter
+	return &metered
+}
+
+// WithStale returns the same records, which call onStale before they count a record in one of the stale buckets.
+func (p *Peers) WithStale(stale Buckets, onStale func()) *Peers {
+	return &Peers{byID: p.byID, stale: stale, onStale: onStale}
+}
+
+// ReadAll returns the records of all proxies, in memory that it shares with the entries. list iterates over the keys with a
+// prefix.
+func ReadAll(list func(prefix string) iter.Seq[kv.Entry]) *Peers {
+	all := &Peers{byID: map[string]*peer{}}
+	for e := range list(bucketPrefix) {
+		id, suffix, _ := strings.Cut(e.Key[len(bucketPrefix):], "/")
+		index, err := strconv.ParseUint(suffix, 10, 8)
+		if err != nil || index >= numBuckets {
+			continue
+		}
+
+		if all.byID[id] == nil {
+			if len(all.byID) == maxProxies {
+				break
+			}
+			all.byID[id] = new(peer)
+		}
+		all.byID[id].buckets[index] = bucket(e.Value)
+	}
+	return all
+}
 
 // peer holds the records of one proxy.
 type peer struct {
@@ -39,6 +74,10 @@ type peer struct {
 
 // Count returns how many of r the peers have together.
 func (p *Peers) Count(r Record) (total int) {
+	if p.stale&bucketsOf(r) != 0 {
+		p.onStale()
+	}
+
 	for _, proxy := range p.byID {
 		for name, count := range proxy.buckets[r.bucket()].records(r.Kind, p.meter) {
 			if name == r.Name {

@@ -56,6 +56,25 @@ type Record struct {
 
 func (r Record) bucket() int { return int(xxhash.Sum64String(r.Name) % numBuckets) }
 
+// Buckets is a set of buckets, in which every 64th shares a bit.
+type Buckets uint64
+
+const allBuckets = ^Buckets(0)
+
+func bucketBit(index int) Buckets { return 1 << (index % 64) }
+
+// bucketsOf returns the buckets of the channels whose number of receivers depends on r.
+func bucketsOf(r Record) Buckets {
+	switch r.Kind {
+	case Pattern:
+		return allBuckets
+	case Channel, ShardChannel:
+		return bucketBit(r.bucket())
+	case Client:
+	}
+	return 0
+}
+
 func compareRecords(a, b Record) int {
 	return cmp.Or(cmp.Compare(a.Kind, b.Kind), strings.Compare(a.Name, b.Name))
 }

@@ -44,7 +44,7 @@ func TestSubscribe_IsCountedEverywhereOnReply(t *testing.T) {
 }
 
 func TestSubscribe_RewritesOnlyOneBucket(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		const count = 10_000
 		var written atomic.Int64
 		f.Intercept(func(_ context.Context, txn *kv.Txn) error {

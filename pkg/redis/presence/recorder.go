@@ -55,6 +55,11 @@ type Recorder struct {
 	flushed   chan struct{} // closed after the next attempt to write; nil if nobody waits for it
 	isRunning bool
 	isFailing bool // the last attempt has failed
+
+	// These are the parts of [Recorder.Stale].
+	changed    Buckets // since the latest attempt began
+	writing    Buckets // in that attempt, until it has succeeded
+	overflowed Buckets // since the goroutine started
 }
 
 // NewRecorder returns a recorder without records. The caller must call [Recorder.Close].
@@ -78,12 +83,23 @@ func (r *Recorder) Add(record Record, delta int) {
 		delete(r.counts[i], record)
 	}
 	r.isDirty[i] = true
+	r.changed |= bucketsOf(record)
 	r.total += delta
 
 	if !r.isRunning && r.closing.Err() == nil {
 		r.isRunning = true
 		r.running.Go(r.run)
 	}
+}
+
+// Stale returns the buckets of the channels for which the stored records may give a wrong number of subscribers.
+func (r *Recorder) Stale() Buckets {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.isFailing {
+		return allBuckets
+	}
+	return r.changed | r.writing | r.overflowed
 }
 
 // Flush starts to write all changes so far, and returns a channel that is closed when that has succeeded or failed.
@@ -151,6 +167,7 @@ func (r *Recorder) tryExit() bool {
 		return false
 	}
 
+	r.changed, r.writing, r.overflowed = 0, 0, 0
 	r.isRunning = false
 	r.isFailing = false
 	r.releaseWaitersLocked()
@@ -172,6 +189,7 @@ func (r *Recorder) attempt(s *session) error {
 		r.flushed = nil
 	}
 	r.encodeLocked(&s.wanted)
+	r.writing, r.changed = r.writing|r.changed, 0
 	r.mu.Unlock()
 
 	err := s.update(r.closing)
@@ -187,6 +205,8 @@ func (r *Recorder) attempt(s *session) error {
 	r.isFailing = err != nil
 	if r.isFailing {
 		r.releaseWaitersLocked()
+	} else {
+		r.writing = 0
 	}
 	return err
 }
@@ -201,6 +221,7 @@ func (r *Recorder) encodeLocked(buckets *[numBuckets]bucket) {
 
 		var isComplete bool
 		if buckets[i], isComplete = encodeBucket(r.counts[i]); !isComplete {
+			r.overflowed = allBuckets // It may have omitted a pattern.
 			r.options.Log.Warn().Func(logs.Sampled("proxy", r.id)).Msg("too many Redis subscriptions for other proxies to count")
 		}
 	}

@@ -12,7 +12,8 @@ import (
 )
 
 var (
-	errScriptMemory = resp.MemoryLimitf(
+	// ErrMemory fails a script that exceeds [Memory.Values].
+	ErrMemory = resp.MemoryLimitf(
 		"the script needs over an eighth of the proxy's --memory: nothing was applied; raise --memory")
 	errScriptNesting = resp.Failuref(resp.CodeLimit,
 		"the script, its data or its reply is nested too deeply: nothing was applied")
@@ -43,8 +44,7 @@ func (r *Runner) run(c *executor.Call, s *script, seed [2]uint64) resp.Reply {
 		return c.Err()
 	}
 
-	// The engine runs one script at a time, apart from one with large values, so each may use all of this memory.
-	options := lua.Options{Memory: r.memory / interpreterMemoryRatio, Seed: seed, Host: i, Spend: spend}
+	options := lua.Options{Memory: r.memory.Values, Seed: seed, Host: i, Spend: spend}
 	machine := r.environment.NewMachine(options)
 	names := scriptKeys(c.Args)
 	machine.SetStrings("KEYS", names)
@@ -67,7 +67,7 @@ func scriptFailure(err error) error {
 	case isUnsupported:
 		return resp.Failuref(resp.CodeUnsupported, "%v inside scripts", missing)
 	case errors.Is(err, lua.ErrMemory):
-		return errScriptMemory
+		return ErrMemory
 	case errors.Is(err, lua.ErrTooDeep):
 		return errScriptNesting
 	}

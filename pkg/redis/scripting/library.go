@@ -8,7 +8,6 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/redis/lua"
 	"understudy.example/pkg/redis/resp"
-	"understudy.example/pkg/sys/logs"
 )
 
 // This file defines what Redis adds to Lua. See https://redis.io/docs/latest/develop/programmability/lua-api/.
@@ -132,12 +131,7 @@ func luaLog(c lua.Call) {
 	}
 
 	c.Spend(logSteps + c.Len()*valueSteps)
-	if interpreterOf(c).outer.IsTrial() {
-		return
-	}
-
-	event := interpreterOf(c).runner.log.WithLevel(levels[level]).Func(logs.Sampled("level", levels[level].String()))
-	event.Str("text", problem.Truncate(text, maxScriptErrorBytes)).Msg("Redis script logged a message")
+	interpreterOf(c).outer.Log(levels[level], problem.Truncate(text, maxScriptErrorBytes))
 }
 
 func luaSetReplication(c lua.Call) {

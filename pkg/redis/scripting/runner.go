@@ -1,8 +1,8 @@
 // Package scripting implements EVAL, SCRIPT and the Lua library redis, on the interpreter of package lua.
 //
-// To package executor, a script is one command that invokes others. It runs in the proxy, on a snapshot of its KEYS, and
-// commits atomically. Any other key is read when the script first uses it. After a conflict the script runs
-// again from the start, with the same arguments and random numbers.
+// To package executor, a script is one command that invokes others. It commits atomically, and a key that is not in
+// its KEYS is read when the script first uses it. After a conflict the script runs again from the start, with the same
+// arguments and random numbers.
 //
 // Start with [Runner.Bind], and then interpreter.go, which implements redis.call.
 //
@@ -11,9 +11,8 @@ package scripting
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strings"
-
-	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/executor"
@@ -21,31 +20,27 @@ import (
 	"understudy.example/pkg/redis/resp"
 )
 
-// The ratios of the proxy's memory to its parts.
-const (
-	scriptMemoryRatio      = 16 // compiled scripts
-	interpreterMemoryRatio = 8  // the values of the running script
-)
-
-// Runner compiles, caches and runs the scripts of one proxy. It is safe for concurrent use.
+// Runner compiles, caches and runs the scripts of one process. It is safe for concurrent use.
 type Runner struct {
 	commands    *commands.Table
-	memory      int64
-	log         zerolog.Logger
+	memory      Memory
 	cache       *scriptCache
 	environment *lua.Environment
 }
 
-// NewRunner returns a runner whose scripts call the commands in table. memory is the proxy's, in bytes, and log receives
-// the messages of redis.log.
-func NewRunner(table *commands.Table, memory int64, log zerolog.Logger) *Runner {
-	return &Runner{
-		commands:    table,
-		memory:      memory,
-		log:         log,
-		cache:       newScriptCache(memory / scriptMemoryRatio),
-		environment: newEnvironment(),
-	}
+// Memory limits a [Runner], in bytes.
+type Memory struct {
+	Scripts int64 // of all compiled scripts
+	Values  int64 // of each running script
+}
+
+// ProxyMemory returns the limits in a proxy with that much memory. The engine runs one script at a time, apart from one
+// with large values.
+func ProxyMemory(bytes int64) Memory { return Memory{Scripts: bytes / 16, Values: bytes / 8} }
+
+// NewRunner returns a runner whose scripts call the commands in table.
+func NewRunner(table *commands.Table, memory Memory) *Runner {
+	return &Runner{commands: table, memory: memory, cache: newScriptCache(memory.Scripts), environment: newEnvironment()}
 }
 
 // Handle identifies a compiled script, and is comparable. Unlike a hash, it distinguishes the copy that is compiled
@@ -53,20 +48,28 @@ func NewRunner(table *commands.Table, memory int64, log zerolog.Logger) *Runner 
 type Handle struct{ script *script }
 
 // Size returns the bytes of the script's text.
-func (h Handle) Size() int { return h.script.size }
+func (h Handle) Size() int { return len(h.script.text) }
+
+// Load compiles and caches a script, and reports whether it could.
+func (r *Runner) Load(text string) (_ Handle, ok bool) {
+	loaded, rejection := r.compileScript(text)
+	return Handle{loaded}, rejection == nil
+}
 
 // Bind returns the command that runs the script of a call of EVAL, EVALSHA or their _RO variants, and the script that it
 // retains. name is in lower case, and args must include the number of keys.
 //
-// The script is resolved now, so that a later SCRIPT FLUSH in the same pipeline does not affect it.
-func (r *Runner) Bind(name string, args []string) (_ *executor.Command, _ Handle, rejection resp.Reply) {
+// The script is resolved now, so that a later SCRIPT FLUSH in the same pipeline does not affect it. A hash may also
+// name one of pinned, which the cache may have evicted.
+func (r *Runner) Bind(name string, args []string, pinned ...Handle) (_ *executor.Command, _ Handle, rejection resp.Reply) {
 	cmd := &executor.Command{Name: name, Keys: scriptKeys, IsScript: true, ReadOnly: strings.HasSuffix(name, "_ro")}
-	found, rejection := r.prepareScript(cmd, args)
+	found, rejection := r.prepareScript(cmd, args, pinned)
 	if rejection != nil {
 		return nil, Handle{}, rejection
 	}
 
 	seed := [2]uint64{rand.Uint64(), rand.Uint64()}
+	cmd.ScriptText = found.text
 	cmd.ScriptHash = found.hash
 	cmd.ReadOnly = cmd.ReadOnly || found.noWrites
 	cmd.Run = func(c *executor.Call) resp.Reply { return r.run(c, found, seed) }
@@ -74,7 +77,7 @@ func (r *Runner) Bind(name string, args []string) (_ *executor.Command, _ Handle
 }
 
 // prepareScript validates EVAL or EVALSHA, and returns its script or an error reply.
-func (r *Runner) prepareScript(cmd *executor.Command, args []string) (*script, resp.Reply) {
+func (r *Runner) prepareScript(cmd *executor.Command, args []string, pinned []Handle) (*script, resp.Reply) {
 	count, ok := resp.ParseInteger(args[2])
 	switch {
 	case !ok:
@@ -87,7 +90,7 @@ func (r *Runner) prepareScript(cmd *executor.Command, args []string) (*script, r
 
 	find := r.compileScript
 	if strings.HasPrefix(cmd.Name, "evalsha") {
-		find = r.findScript
+		find = func(hash string) (*script, resp.Reply) { return r.findScript(hash, pinned) }
 	}
 	found, rejection := find(args[1])
 	if rejection == nil && cmd.ReadOnly && found.hasShebang && !found.noWrites {
@@ -109,8 +112,8 @@ func (r *Runner) compileScript(text string) (*script, resp.Reply) {
 	r.cache.compiling.Lock()
 	defer r.cache.compiling.Unlock()
 
-	compiled := &script{hash: hash, size: len(text)}
-	if rejection := compiled.compile(text); rejection != nil {
+	compiled := &script{hash: hash, text: strings.Clone(text)} // The original may be a part of a request.
+	if rejection := compiled.compile(compiled.text); rejection != nil {
 		return nil, rejection
 	}
 	if compiled.memory() > r.cache.limit {
@@ -122,7 +125,11 @@ func (r *Runner) compileScript(text string) (*script, resp.Reply) {
 	return compiled, nil
 }
 
-func (r *Runner) findScript(hash string) (*script, resp.Reply) {
+func (r *Runner) findScript(hash string, pinned []Handle) (*script, resp.Reply) {
+	if i := slices.IndexFunc(pinned, func(h Handle) bool { return h.script.hash == hash }); i >= 0 {
+		return pinned[i].script, nil
+	}
+
 	found := r.cache.get(hash)
 	if found == nil {
 		return nil, resp.ErrorReply("NOSCRIPT No matching script. Please use EVAL.")

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"unsafe"
 
-	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/redis/lua"
@@ -41,7 +40,7 @@ func TestToScalarReply_CopiesTrimmedText(t *testing.T) {
 
 func TestScriptCache_StaysWithinLimit(t *testing.T) {
 	const limit = 32 << 10
-	r := NewRunner(nil, limit*scriptMemoryRatio, zerolog.Nop())
+	r := NewRunner(nil, Memory{Scripts: limit})
 	for i := range 100 {
 		require.IsType(t, "", r.Manage([]string{"SCRIPT", "LOAD", "return 10" + strconv.Itoa(i)}))
 	}

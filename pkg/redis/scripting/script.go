@@ -27,7 +27,7 @@ const (
 // script is a compiled Lua script. It is immutable.
 type script struct {
 	hash string // SHA-1 of the text, in hexadecimal
-	size int    // of the text
+	text string
 	code *lua.Script
 
 	hasShebang bool // it declares whether it writes
@@ -37,7 +37,7 @@ type script struct {
 // memory estimates the script's size in bytes.
 func (s *script) memory() int64 {
 	const overhead = 512 // of the script and its entry in the cache
-	return overhead + int64(s.size) + s.code.Memory()
+	return overhead + int64(len(s.text)) + s.code.Memory()
 }
 
 // scriptCache holds the most recently used scripts. Clients resend a script when they get NOSCRIPT, as they must

@@ -124,7 +124,7 @@ func TestScript_CanBeReadOnly(t *testing.T) {
 }
 
 func TestScript_RunsAgainFromSameState(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.BeforeNextCommit(func() { f.Write(executor.PutOp("k", "5", 0)) })
 		const script = `redis.log(3, table.remove(ARGV), math.random()); return redis.call('incr', 'k')`
 		require.Equal(f.T, "6", f.Connect().Call("EVAL", script, "0", "a", "b"))
@@ -146,5 +146,5 @@ func TestScript_KnowsValkeysNameOfLibrary(t *testing.T) {
 
 // limitCache gives f a proxy whose script cache has that many bytes.
 func limitCache(f *redistest.Fixture, bytes int64) {
-	f.Configure(func(o *redistest.Options) { o.Server.Memory = bytes * scripting.ScriptMemoryRatio })
+	f.Configure(func(o *redistest.Options) { o.Server.Memory = bytes * 16 })
 }

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+	"sync"
 )
 
 // LastRelease is the latest released version. It is the fallback for source trees without tags.
@@ -26,6 +27,14 @@ func Info() (version, revision string) {
 	}
 	return fromBuildInfo(info, release)
 }
+
+// Build returns the version and the revision as one text, which differs between builds whose code may differ.
+func Build() string { return build() }
+
+var build = sync.OnceValue(func() string {
+	version, revision := Info()
+	return version + " " + revision
+})
 
 // fromBuildInfo is Info for the given build information. A non-empty release overrides the module version.
 func fromBuildInfo(info *debug.BuildInfo, release string) (version, revision string) {

@@ -41,6 +41,8 @@ const runsPerFetch = 256
 type Map struct {
 	// Fail, if set, is called with the map's mutex held before each transaction. A non-nil error fails the transaction.
 	Fail func(*kv.Txn) error
+	// Bind, if set, is called likewise for a call, and returns what runs it. Without that, all calls are declined.
+	Bind func(*kv.Txn) store.Call
 
 	created time.Time
 	changed wake.Signal // signaled after a write and when watchErr changes
@@ -197,6 +199,9 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 		Clock:     m.expiryClock(),
 		Level:     m.level,
 	}
+	if t.IsCall() && m.Bind != nil {
+		next.Call = m.Bind(t)
+	}
 	if m.data.NeedsFirstCheckpoint(t) {
 		m.checkpointLeases()
 	}
@@ -217,6 +222,9 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, result.Err
 	}
 	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
+	if t.IsCall() && !result.Wrote() {
+		res.Replicas = 0
+	}
 	res.Revision = result.Revision
 	res.Level = uint32(m.level)
 	return res, nil

@@ -58,9 +58,11 @@ func (w *retryWindow) onSuccess(t *kv.Txn) {
 // joinFullDiskWindow records that a full disk has rejected r, and reports whether to try again.
 //
 // A read is rejected if it covers an expired key that cannot be deleted. It does not wait, because the proxy would queue
-// other clients' reads behind it.
+// other clients' reads behind it. Nor does a call, whose commands may write nothing once the proxy runs them.
 func (r *request) joinFullDiskWindow(ctx context.Context) (retry bool) {
 	switch {
+	case r.txn != nil && r.txn.IsCall():
+		return false
 	case !r.fullDiskUntil.IsZero(): // A request keeps its first window.
 	case r.isWrite:
 		r.fullDiskUntil = r.client.fullDisk.onRejection(r.txn.Size())

@@ -1,0 +1,258 @@
+package evaluator
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/redis/offer"
+	"understudy.example/pkg/redis/presence"
+	"understudy.example/pkg/redis/scripting"
+	"understudy.example/pkg/store"
+)
+
+// All other writes to the map wait for a request, so it has small limits. A program that exceeds one alone is declined. One
+// that only exceeds what the earlier programs have left must wait for another request.
+const (
+	// maxProgramSteps is the budget of a program, about 5 ms. A request starts no program after maxRequestSteps.
+	maxProgramSteps = 5e6
+	maxRequestSteps = 5e6
+	// maxProgramBytes limits a program's keys and intermediate results, and maxWriteBytes the writes of a request.
+	maxProgramBytes = 1 << 20
+	maxWriteBytes   = 1 << 20
+)
+
+// The work around the executor, in its steps.
+const (
+	decodeSteps = 30 // for each byte of an offer's size, which includes binding its calls
+	encodeSteps = 1  // for each byte of a write or a verdict
+
+	// stepsPerStoreStep converts them to the steps of a [store.Meter].
+	stepsPerStoreStep = 16
+	// costlySteps is the work from which a program's time is reported. Any other may only have been descheduled.
+	costlySteps = 1e6
+)
+
+// run is one evaluation of a request. Its programs share a workspace, and so one set of writes.
+type run struct {
+	executor.Workspace
+	evaluator *Evaluator
+	caches    *caches
+	reader    *store.Reader
+	pinned    []scripting.Handle
+
+	hasReservations bool
+	peers           *presence.Peers // nil until a program needs them
+
+	steps        int64
+	writeBytes   int
+	verdictBytes int
+
+	completed      map[uint64]uint64 // like [Evaluator.chains]
+	continuesChain bool
+	changes        []*collection.Change
+}
+
+func newRun(e *Evaluator, reader *store.Reader, pinned []scripting.Handle) *run {
+	r := &run{evaluator: e, caches: e.node.loadCaches(), reader: reader, pinned: pinned, completed: map[uint64]uint64{}}
+	r.Workspace = executor.Workspace{
+		Pages:    r.caches.pages,
+		Owner:    e.owner,
+		Geometry: e.node.options.Geometry,
+		Log:      zerolog.Nop(), // The proxy reports a corrupt collection.
+		Revision: reader.Revision(),
+		Items:    map[string]*executor.Item{},
+	}
+	return r
+}
+
+// evaluate runs the offers in order.
+func (r *run) evaluate(offers []kv.Op) store.CallResult {
+	r.hasReservations = r.isReserved(redisformat.ReservationPrefix)
+
+	verdicts := make([]string, len(offers))
+	for i := range offers {
+		var verdict offer.VerdictBuilder
+		reason := r.runOffer(offers[i].Value, &verdict)
+		verdicts[i] = verdict.Finish(reason)
+	}
+
+	return store.CallResult{
+		Verdicts:    verdicts,
+		Writes:      r.writes(),
+		NeedsRecord: r.continuesChain, // Without one, the connection's next offers would have to wait.
+		Steps:       r.steps / stepsPerStoreStep,
+	}
+}
+
+// runOffer adds the results of an offer's first programs to verdict, and returns the reason for the rest.
+func (r *run) runOffer(encoded string, verdict *offer.VerdictBuilder) offer.Reason {
+	if r.steps >= maxRequestSteps {
+		return offer.RequestFull
+	}
+
+	r.steps += decodeSteps * int64(min(len(encoded), offer.MaxBytes))
+	o, err := offer.Decode(encoded, r.evaluator.node.options.Release)
+	switch {
+	case err != nil:
+		return offer.Unavailable
+	case o.IsChained && !r.hasCompleted(o.Connection, o.Serial-1):
+		return offer.BrokenChain
+	}
+
+	for _, p := range o.Programs {
+		if r.steps >= maxRequestSteps {
+			return offer.RequestFull
+		}
+
+		first := len(r.Undo)
+		if reason := r.runProgram(p, &o.Header, verdict); reason != offer.Complete {
+			r.Undo.RollBack(first)
+			return reason
+		}
+	}
+
+	r.completed[o.Connection] = o.Serial
+	r.continuesChain = r.continuesChain || o.IsChained
+	return offer.Complete
+}
+
+// hasCompleted reports whether serial is the last offer of a connection that has run completely.
+func (r *run) hasCompleted(connection, serial uint64) bool {
+	last, ok := r.completed[connection]
+	if !ok {
+		last, ok = r.evaluator.chains.Peek(connection)
+	}
+	return ok && last == serial
+}
+
+// runProgram adds the result of a program to verdict. If it returns another reason than [offer.Complete], the caller must undo
+// the program.
+func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *offer.VerdictBuilder) offer.Reason {
+	p, reason := r.bind(encoded)
+	if p == nil {
+		return reason
+	}
+
+	first := len(r.Undo)
+	x := r.newExecution(p, header)
+	result := x.execute()
+	r.steps += x.Steps
+
+	accesses := r.Undo[first:]
+	switch err := x.Err(); {
+	case errors.Is(err, executor.ErrTooMuchWork), errors.Is(err, scripting.ErrMemory):
+		return offer.OverBudget
+	case err != nil:
+		return offer.NeedsProxy
+	case r.writesReservedKey(accesses):
+		return offer.Reserved
+	}
+
+	writeBytes := int(max(0, x.Written))
+	for _, access := range accesses {
+		writeBytes += access.Overhead()
+	}
+	result.Change = executor.SizeChangeOf(accesses)
+	extended, ok := verdict.With(&result)
+	verdictBytes := extended.Size() - verdict.Size()
+	r.steps += encodeSteps * int64(min(writeBytes, maxWriteBytes)+verdictBytes)
+
+	switch {
+	case !ok || writeBytes > maxWriteBytes || verdictBytes > offer.MaxVerdictBytes:
+		return offer.NeedsProxy
+	case r.writeBytes+writeBytes > maxWriteBytes || r.verdictBytes+verdictBytes > offer.MaxVerdictBytes:
+		return offer.RequestFull
+	}
+
+	r.writeBytes += writeBytes
+	r.verdictBytes += verdictBytes
+	*verdict = extended
+	return offer.Complete
+}
+
+// bind returns the executable form of a program, or nil and the reason.
+func (r *run) bind(encoded offer.Program) (*executor.Program, offer.Reason) {
+	p := &executor.Program{IsTransaction: encoded.IsTransaction, Watched: encoded.Watched}
+	p.Calls = make([]executor.Call, len(encoded.Calls))
+	for i, c := range encoded.Calls {
+		if c.Reply != nil {
+			p.Calls[i] = executor.FixedCall(fixedCommand, c.Reply)
+			continue
+		}
+
+		entry, rejection := r.caches.commands.Lookup(c.Args)
+		cmd := &entry.Command
+		if rejection == nil && (cmd.Name == "evalsha" || cmd.Name == "evalsha_ro") {
+			if cmd, _, rejection = r.caches.scripts.Bind(cmd.Name, c.Args, r.pinned...); rejection != nil {
+				return nil, offer.UnknownScript // The proxy has ruled out any other cause.
+			}
+		}
+		if rejection != nil || cmd.Run == nil {
+			return nil, offer.NeedsProxy
+		}
+
+		if p.Calls[i], rejection = executor.NewCall(cmd, c.Args, c.Database); rejection != nil {
+			return nil, offer.NeedsProxy
+		}
+	}
+	return p, offer.Complete
+}
+
+var fixedCommand = &executor.Command{ReadOnly: true}
+
+// writesReservedKey reports whether the accesses must wait for a program that runs in a proxy. That would otherwise conflict
+// forever on a busy key, and the write lock would exclude nothing.
+func (r *run) writesReservedKey(accesses []executor.Access) bool {
+	if !r.hasReservations || !slices.ContainsFunc(accesses, executor.Access.IsWrite) {
+		return false
+	}
+
+	isReserved := func(a executor.Access) bool {
+		return a.IsWrite() && r.isReserved(redisformat.ReservationsOf(a.Item.Key))
+	}
+	return r.isReserved(redisformat.ReservationsOf("")) || slices.ContainsFunc(accesses, isReserved)
+}
+
+// isReserved reports whether there is a reservation with that prefix. A key without a deadline would never go away, and so
+// does not count.
+func (r *run) isReserved(prefix string) bool {
+	const maxExamined = 16 // Only other protocols can have put more there.
+
+	examined := 0
+	for e := range r.reader.Range(prefix, kv.PrefixEnd(prefix)) {
+		if examined++; e.Lease == kv.DeadlineLease || examined == maxExamined {
+			return true
+		}
+	}
+	return false
+}
+
+// writes returns the operations that store the net changes of all programs.
+func (r *run) writes() (ops []kv.Op) {
+	for _, access := range r.Undo { // Subscribers get messages in the order of the operations.
+		it := access.Item
+		if !access.IsFirst() || it.Writes() == 0 {
+			continue
+		}
+
+		value, change := it.Encode(r.Geometry, r.Revision)
+		ops = it.AppendWrite(ops, value)
+		if change != nil {
+			r.changes = append(r.changes, change)
+		}
+	}
+
+	for _, change := range r.changes {
+		ops = append(ops, change.Ops...)
+		for i, page := range change.Pages {
+			ops = append(ops, executor.PutOp(change.Scope.PageKey(change.Name(i)), page, 0))
+		}
+	}
+	return ops
+}

@@ -1,0 +1,46 @@
+package replica
+
+import "understudy.example/pkg/store"
+
+// This file connects the writer to package evaluator, which runs the Redis programs that proxies offer.
+//
+// A primary that does not accept offers still passes the request to the store, with no call. The store looks up its ID and
+// then declines it. Declining earlier would make the proxy repeat programs that a former primary has run.
+
+// prepareOffers compiles the scripts that w carries, if it is a call. That takes a read slot instead of the writer's time.
+func (p *primary) prepareOffers(w *write) (err error) {
+	if !w.txn.IsCall() || !p.acceptsOffers() { // The compiler may be what has crashed the last primary.
+		return nil
+	}
+
+	read := p.opts.Shared.beginRead(w.ctx, p.settings.requestTimeout())
+	defer read.end()
+	w.offers, err = p.opts.Shared.offers.Prepare(w.txn, read.Pace)
+	return err
+}
+
+func (p *primary) acceptsOffers() bool {
+	core := p.core.lock()
+	defer core.unlock()
+	if p.current == nil {
+		return false
+	}
+
+	bar := p.current.offerBar(core)
+	if bar != barNone {
+		p.opts.Metrics.barredOffers.WithLabelValues(bar.String()).Inc()
+	}
+	return bar == barNone
+}
+
+// bindOffers returns the call that runs w's offers, or nil if it has none or they must be declined.
+func (e *primaryEpoch) bindOffers(w *write, bar offerBar) store.Call {
+	if w.offers == nil || bar != barNone {
+		return nil
+	}
+
+	if e.evaluator == nil {
+		e.evaluator = e.opts.Shared.offers.NewEvaluator(e.opts.Log, e.opts.Metrics.offerPanics.Inc)
+	}
+	return e.evaluator.Bind(w.offers)
+}
