@@ -27,6 +27,8 @@ const (
 	ReservationTTL     = reservationTTL
 	SweepInterval      = sweepInterval
 	MinSweepPause      = minSweepPause
+	CostlyScriptPause  = costlyScriptPause
+	MaxOfferWait       = maxOfferWait
 	FullMapTime        = fullMapTime
 	MaxNotedPolls      = maxNotedPolls
 	DefaultMaxSteps    = defaultMaxSteps

@@ -1,0 +1,187 @@
+package evaluator
+
+import (
+	"crypto/sha1"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/commands"
+	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/redis/offer"
+	"understudy.example/pkg/redis/resp"
+	"understudy.example/pkg/store"
+	"understudy.example/pkg/testkit/fakemap"
+)
+
+const testRelease = "test"
+
+// primary is a map whose calls an evaluator runs.
+type primary struct {
+	testing.TB
+	*fakemap.Map
+	node      *Node
+	evaluator *Evaluator
+	panics    int
+}
+
+func newPrimary(t testing.TB) *primary {
+	p := &primary{TB: t, Map: fakemap.New("app1")}
+	p.node = NewNode(Options{Release: testRelease, Extend: func(table *commands.Table) {
+		run := func(*executor.Call) resp.Reply { panic("planted") }
+		table.Add("Tests", &commands.Entry{Command: executor.Command{Name: "panic", Arity: 1, Run: run}})
+	}})
+	p.evaluator = p.node.NewEvaluator(zerolog.Nop(), func() { p.panics++ })
+
+	p.Bind = func(txn *kv.Txn) store.Call {
+		request, err := p.node.Prepare(txn, func() error { return nil })
+		require.NoError(t, err)
+		return p.evaluator.Bind(request)
+	}
+	return p
+}
+
+// newOffer returns an offer with a program for each command. Arguments are separated by spaces.
+func newOffer(connection, serial uint64, commands ...string) offer.Offer {
+	o := offer.Offer{Header: offer.Header{Release: testRelease, Connection: connection, Serial: serial}}
+	for _, command := range commands {
+		o.Programs = append(o.Programs, offer.Program{Calls: []offer.Call{{Args: strings.Fields(command)}}})
+	}
+	return o
+}
+
+func chained(o offer.Offer) offer.Offer {
+	o.IsChained = true
+	return o
+}
+
+func scriptOffer(script string) offer.Offer {
+	o := newOffer(1, 1, fmt.Sprintf("EVALSHA %x 0", sha1.Sum([]byte(script))))
+	o.Scripts = []string{script}
+	return o
+}
+
+// send sends a first attempt, and returns each verdict as its reason and its replies.
+func (p *primary) send(offers ...offer.Offer) (verdicts []string) {
+	txn := &kv.Txn{IsFirstAttempt: true}
+	for _, o := range offers {
+		txn.Then = append(txn.Then, kv.Op{Kind: kv.OpCall, Value: o.Encode()})
+	}
+	res, err := p.Txn(p.Context(), txn)
+	require.NoError(p, err)
+
+	for i, o := range offers {
+		verdict, err := offer.DecodeVerdict(res.Op(i).Verdict, len(o.Programs))
+		require.NoError(p, err)
+
+		text := verdict.Reason.String()
+		for _, result := range verdict.Results {
+			text += fmt.Sprintf(" %.20s", fmt.Sprint(result.Reply))
+		}
+		verdicts = append(verdicts, text)
+	}
+	return verdicts
+}
+
+func (p *primary) put(ops ...kv.Op) {
+	_, err := p.Txn(p.Context(), &kv.Txn{Then: ops})
+	require.NoError(p, err)
+}
+
+func TestChain_RunsOnlyAfterCompletePredecessor(t *testing.T) {
+	p := newPrimary(t)
+	require.Equal(t, []string{"broken_chain", "complete 1", "complete 2"},
+		p.send(chained(newOffer(1, 3, "INCR n")), newOffer(1, 1, "INCR n"), chained(newOffer(1, 2, "INCR n"))))
+	require.Equal(t, []string{"broken_chain", "needs_proxy 3", "broken_chain"},
+		p.send(chained(newOffer(2, 3, "INCR n")), chained(newOffer(1, 3, "INCR n", "INFO", "INCR n")), chained(newOffer(1, 4, "INCR n"))))
+	require.Equal(t, []string{"broken_chain", "complete 3"}, p.send(chained(newOffer(1, 4, "INCR n")), newOffer(1, 5, "GET n")))
+	require.Equal(t, []string{"broken_chain"}, p.send(chained(newOffer(1, 6, "INCR n"))), "its predecessor has no record")
+}
+
+func TestChain_IsNotAdvancedByRejectedWrites(t *testing.T) {
+	p := newPrimary(t)
+	p.LimitBytes(1)
+	require.Equal(t, []string{"rejected", "rejected"}, p.send(newOffer(1, 1, "INCR n"), newOffer(2, 1, "GET n")))
+
+	p.LimitBytes(0)
+	require.Equal(t, []string{"broken_chain"}, p.send(chained(newOffer(1, 2, "INCR n"))))
+}
+
+func TestChain_TableIsBounded(t *testing.T) {
+	for others := maxChains - 2; others <= maxChains; others++ {
+		p := newPrimary(t)
+		for connection := range uint64(1 + others) {
+			p.send(newOffer(connection, 1, "SET k v"))
+		}
+		require.Equal(t, others < maxChains, p.send(chained(newOffer(0, 2, "SET k v")))[0] == "complete OK")
+	}
+}
+
+func TestRequest_LimitsPunishNoBystander(t *testing.T) {
+	p := newPrimary(t)
+	p.put(executor.PutOp("half", strings.Repeat("h", offer.MaxVerdictBytes/2), 0), executor.PutOp("whole", strings.Repeat("w", offer.MaxVerdictBytes), 0))
+	push := newOffer(2, 1, "RPUSH q job")
+
+	require.Equal(t, []string{"needs_proxy", "complete 1"}, p.send(newOffer(1, 1, "GETDEL whole"), push))
+	require.Equal(t, []string{"request_full hhhhhhhhhhhhhhhhhhhh", "complete 2"}, p.send(newOffer(1, 1, "GET half", "GETDEL half"), push))
+	require.Equal(t, []string{"needs_proxy", "complete 3"}, p.send(newOffer(1, 1, "SETRANGE a 1048576 x"), push))
+	require.Equal(t, []string{"request_full 600001", "complete 4"}, p.send(newOffer(1, 1, "SETRANGE a 600000 x", "SETRANGE b 600000 x"), push))
+	require.Equal(t, []string{"over_budget", "request_full"}, p.send(scriptOffer("redis.call('del', 'q') while true do end"), push))
+	require.Equal(t, []string{"over_budget"}, p.send(scriptOffer("redis.call('del', 'q') return #string.rep('x', 5e6)")))
+	require.Equal(t, []string{"complete 4 3"}, p.send(newOffer(1, 1, "LLEN q", "EXISTS half whole a b")))
+}
+
+func TestRequest_DeclinesOtherRelease(t *testing.T) {
+	other := newOffer(1, 1, "INCR n")
+	other.Release = "next"
+	require.Equal(t, []string{"unavailable", "complete 1"}, newPrimary(t).send(other, newOffer(2, 1, "INCR n")))
+}
+
+func TestRequest_SurvivesPanic(t *testing.T) {
+	p := newPrimary(t)
+	script := scriptOffer("return redis.call('incr', 'n')")
+	require.Equal(t, []string{"complete 1"}, p.send(script))
+
+	script.Scripts = nil
+	require.Equal(t, []string{"panicked", "panicked"}, p.send(script, newOffer(2, 1, "PANIC")))
+	require.Equal(t, 1, p.panics)
+	require.Equal(t, []string{"unknown_script", "complete 2"}, p.send(script, newOffer(2, 2, "INCR n")), "the caches are discarded")
+}
+
+func TestProgram_WaitsForReservationsOfItsWrites(t *testing.T) {
+	p := newPrimary(t)
+	p.put(executor.PutOp(redisformat.ReservationsOf("hot")+"1", "", 60_000), executor.PutOp(redisformat.ReservationsOf("n")+"permanent", "", 0))
+	require.Equal(t, []string{"reserved 1 <nil>"}, p.send(newOffer(1, 1, "INCR n", "LPOP hot", "RPUSH hot job")))
+
+	p.put(executor.PutOp(redisformat.LockKey, "", 60_000))
+	require.Equal(t, []string{"reserved 1"}, p.send(newOffer(1, 1, "GET n", "INCR n")))
+}
+
+func TestListing_SeesEarlierProgramsAndOnlyItsDatabase(t *testing.T) {
+	p := newPrimary(t)
+	p.put(executor.PutOp("a", "", 0), executor.PutOp("z", "", 0), executor.PutOp(executor.Database(1).KeyPrefix()+"b", "", 0))
+	require.Equal(t, []string{"needs_proxy 1 OK [v z] [0 [v z]]"}, p.send(newOffer(1, 1, "DEL a", "SET v 1", "KEYS *", "SCAN 0 COUNT 1", "SCAN 7")))
+}
+
+func FuzzRequest(f *testing.F) {
+	for _, o := range []offer.Offer{
+		newOffer(1, 1, "RPUSH q a b", "BRPOP q 0", "ZADD z 1 a", "XADD s * f v", "PUBLISH c m", "EXPIRE q 1"),
+		scriptOffer("return redis.call('keys', '*')"),
+	} {
+		f.Add(o.Encode())
+	}
+
+	f.Fuzz(func(t *testing.T, text string) {
+		o, err := offer.Decode(text, testRelease)
+		if err == nil && !strings.Contains(strings.ToLower(text), "panic") {
+			p := newPrimary(t)
+			p.send(o)
+			require.Zero(t, p.panics)
+		}
+	})
+}
