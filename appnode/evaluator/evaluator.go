@@ -107,7 +107,22 @@ func (host) Topics(presence.Kind) []string                { return nil }
 type Request struct {
 	txn      *kv.Txn
 	scripts  []scripting.Handle
+	links    []link // of its valid offers
 	panicked string // the cause, if compiling has panicked
+}
+
+// link is the place of an offer in its connection's chain.
+type link struct{ connection, serial uint64 }
+
+// Precedes reports whether r has an earlier offer of a connection than other has. Either may be nil.
+func (r *Request) Precedes(other *Request) bool {
+	if r == nil || other == nil {
+		return false
+	}
+
+	return slices.ContainsFunc(r.links, func(l link) bool {
+		return slices.ContainsFunc(other.links, func(o link) bool { return l.connection == o.connection && l.serial < o.serial })
+	})
 }
 
 // Prepare compiles the scripts of t, which must be a valid call. It calls pace before each, and returns its error.
@@ -126,6 +141,7 @@ func (n *Node) Prepare(t *kv.Txn, pace func() error) (request *Request, _ error)
 			continue
 		}
 
+		request.links = append(request.links, link{header.Connection, header.Serial})
 		for _, text := range header.Scripts {
 			if bytes += minScriptBytes + len(text); bytes > maxRequestScriptBytes {
 				return request, nil

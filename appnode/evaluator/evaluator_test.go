@@ -185,3 +185,24 @@ func FuzzRequest(f *testing.F) {
 		}
 	})
 }
+
+func TestChain_IsAdvancedByReadThatExpectsSuccessor(t *testing.T) {
+	p, poll := newPrimary(t), newOffer(1, 1, "RPOP q")
+	poll.ExpectsSuccessor = true
+	p.send(poll)
+	require.Equal(t, []string{"complete 1"}, p.send(chained(newOffer(1, 2, "INCR n"))))
+}
+
+func TestRequest_PrecedesLaterOffersOfItsConnections(t *testing.T) {
+	prepare := func(connection, serial uint64) *Request {
+		o := newOffer(connection, serial, "INCR n")
+		request, err := NewNode(Options{Release: testRelease}).Prepare(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}, nil)
+		require.NoError(t, err)
+		return request
+	}
+
+	require.True(t, prepare(1, 1).Precedes(prepare(1, 2)))
+	for _, other := range []*Request{prepare(1, 1), prepare(2, 3), nil} {
+		require.False(t, prepare(1, 2).Precedes(other))
+	}
+}

@@ -118,7 +118,7 @@ func (r *run) runOffer(encoded string, verdict *offer.VerdictBuilder) offer.Reas
 	}
 
 	r.completed[o.Connection] = o.Serial
-	r.continuesChain = r.continuesChain || o.IsChained
+	r.continuesChain = r.continuesChain || o.IsChained || o.ExpectsSuccessor
 	return offer.Complete
 }
 

@@ -48,9 +48,21 @@ func (q *writeQueue) add(w *write) error {
 		q.pushFront([]*write{w})
 		return nil
 	}
-	q.writes = append(q.writes, w)
+	q.writes = slices.Insert(q.writes, q.placeFor(w), w)
 	q.updateUsage(w, +1)
 	return nil
+}
+
+// placeFor returns the index for a new write. That is the end, unless it has offers whose successors have just overtaken it,
+// which the scheduler often lets them do. They would have to be sent again.
+func (q *writeQueue) placeFor(w *write) int {
+	const maxOvertaken = 8
+
+	first := max(0, len(q.writes)-maxOvertaken)
+	if i := slices.IndexFunc(q.writes[first:], func(queued *write) bool { return w.offers.Precedes(queued.offers) }); i >= 0 {
+		return first + i
+	}
+	return len(q.writes)
 }
 
 // pushFront inserts writes at the front of the queue.

@@ -63,7 +63,7 @@ type flight struct {
 // executeInPrimary offers the first programs until one has its reply. It returns 0 and no error if they must run in the proxy.
 func (c *Conn) executeInPrimary(ctx context.Context, id kv.MapID, programs []*Program) (finished int, err error) {
 	for finished == 0 && err == nil {
-		f, t := c.newFlight(id, c.engine.offerable(programs))
+		f, t := c.newFlight(id, c.engine.offerable(programs), false)
 		if f == nil {
 			return 0, nil
 		}
@@ -93,7 +93,7 @@ func (c *Conn) Offer(ctx context.Context, programs []*Program, since time.Time, 
 	if err != nil {
 		return false
 	}
-	f, t := c.newFlight(id, programs)
+	f, t := c.newFlight(id, programs, true)
 	if f == nil {
 		return false
 	}
@@ -180,7 +180,7 @@ func TakeFinished(programs []*Program) (finished int) {
 }
 
 // newFlight returns an offer of programs and its transaction, or nil if they are better run in the proxy.
-func (c *Conn) newFlight(id kv.MapID, programs []*Program) (*flight, *kv.Txn) {
+func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool) (*flight, *kv.Txn) {
 	if len(programs) == 0 {
 		return nil, nil
 	}
@@ -211,6 +211,7 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program) (*flight, *kv.Txn) {
 		Connection:       c.chain.connection,
 		Serial:           c.chain.serial,
 		IsChained:        len(c.chain.flights) > 0,
+		ExpectsSuccessor: expectsSuccessor,
 		StaleSubscribers: c.engine.recorder.Stale(),
 	}
 	if f.carriesScripts = programs[0].offer.reason == offer.UnknownScript; f.carriesScripts {

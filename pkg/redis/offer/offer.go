@@ -45,6 +45,8 @@ type Header struct {
 	Serial     uint64 // increases with each offer of the connection
 	// IsChained lets the programs run only if all those of the offer with the previous serial have.
 	IsChained bool
+	// ExpectsSuccessor asks for a record even if the programs write nothing, because only that advances a chain.
+	ExpectsSuccessor bool
 	// StaleSubscribers is [presence.Recorder.Stale] of the proxy.
 	StaleSubscribers presence.Buckets
 	Scripts          []string // the texts of scripts that the primary may not know
@@ -116,6 +118,7 @@ func (o *Offer) Encode() string {
 	w.number(o.Connection)
 	w.number(o.Serial)
 	w.flag(o.IsChained)
+	w.flag(o.ExpectsSuccessor)
 	w.number(uint64(o.StaleSubscribers))
 	w.texts(o.Scripts)
 
@@ -183,6 +186,7 @@ func (r *reader) header(release string) (Header, error) {
 		Connection:       r.Uvarint(),
 		Serial:           r.Uvarint(),
 		IsChained:        r.flag(),
+		ExpectsSuccessor: r.flag(),
 		StaleSubscribers: presence.Buckets(r.Uvarint()),
 		Scripts:          r.texts(),
 	}

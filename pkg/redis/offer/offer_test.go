@@ -17,7 +17,10 @@ import (
 const testRelease = "1.2.3"
 
 var sampleOffer = Offer{
-	Header: Header{Release: testRelease, Connection: math.MaxUint64, Serial: 7, IsChained: true, StaleSubscribers: 5, Scripts: []string{"return 1"}},
+	Header: Header{
+		Release: testRelease, Connection: math.MaxUint64, Serial: 7, IsChained: true, ExpectsSuccessor: true,
+		StaleSubscribers: 5, Scripts: []string{"return 1"},
+	},
 	Programs: []Program{
 		{Calls: []Call{{Database: 15, Args: []string{"LPUSH", "k", ""}}}},
 		{
