@@ -1,5 +1,5 @@
 // Package evaluator runs the Redis programs that proxies offer to a primary. They run on the map's latest state, in its
-// writer, and so cannot conflict. See "Offers" in docs/protocol.md.
+// writer, and so cannot conflict. See pkg/redis/DESIGN.md.
 //
 // A request takes three steps:
 //

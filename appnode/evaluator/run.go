@@ -131,8 +131,8 @@ func (r *run) hasCompleted(connection, serial uint64) bool {
 	return ok && last == serial
 }
 
-// runProgram adds the result of a program to verdict. If it returns another reason than [offer.Complete], the caller must undo
-// the program.
+// runProgram adds the result of a program to verdict. If it returns another reason than [offer.Complete], the caller
+// must undo the program.
 func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *offer.VerdictBuilder) offer.Reason {
 	p, reason := r.bind(encoded)
 	if p == nil {

@@ -13,7 +13,7 @@ import (
 
 // This file evaluates calls: requests that the primary turns into writes by running code on its latest state. The record has
 // only the verdicts and the writes, so other replicas run nothing, and a retry gets the same verdicts from the deduplication
-// cache. See "Offers" in docs/protocol.md.
+// cache. See pkg/redis/DESIGN.md.
 
 // maxCallWriteSteps limits the work of applying a call's writes, such as deleting the pages of a huge collection. A call
 // does not hold the slot for expensive writes.

@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/transport/routing"
 )
 
-// This file offers programs to the primary, which runs them on its latest state or declines them. See "Offers" in
-// docs/protocol.md.
+// This file offers programs to the primary, which runs them on its latest state or declines them. See
+// pkg/redis/DESIGN.md.
 //
 // [Conn.Execute] makes one offer at a time, and waits for it. A connection that is shared by many callers uses [Conn.Offer]
 // instead, and keeps reading commands. Each such offer is chained to the one before it, so it runs only if that has run
@@ -60,7 +60,8 @@ type flight struct {
 	err  error
 }
 
-// executeInPrimary offers the first programs until one has its reply. It returns 0 and no error if they must run in the proxy.
+// executeInPrimary offers the first programs until one has its reply. It returns 0 and no error if they must run in the
+// proxy.
 func (c *Conn) executeInPrimary(ctx context.Context, id kv.MapID, programs []*Program) (finished int, err error) {
 	for finished == 0 && err == nil {
 		f, t := c.newFlight(id, c.engine.offerable(programs), false)
@@ -112,8 +113,8 @@ func (c *Conn) Offer(ctx context.Context, programs []*Program, since time.Time, 
 	return true
 }
 
-// launch gives an offer its place in a request, behind the connection's earlier ones. The returned function sends it, and sets
-// the outcome in f. It does not give up if the client leaves, because a popped element would then be lost.
+// launch gives an offer its place in a request, behind the connection's earlier ones. The returned function sends it,
+// and sets the outcome in f. It does not give up if the client leaves, because a popped element would then be lost.
 func (e *Engine) launch(ctx context.Context, client Client, f *flight, t *kv.Txn) (await func()) {
 	ctx, cancel := e.detach(ctx)
 	ticket := e.join(ctx, client, t)

@@ -75,8 +75,8 @@ func (p *pipeline) collectOffers() (mayContinue bool) {
 	return !hasOffers || time.Since(since) < maxOfferDelay
 }
 
-// awaitOffers waits for the outcome of all offers, and delivers their replies even if the client has left, because a pop must
-// then be put back.
+// awaitOffers waits for the outcome of all offers, and delivers their replies even if the client has left, because a pop
+// must then be put back.
 func (p *pipeline) awaitOffers() {
 	if since, hasOffers := p.cluster.OldestOffer(); hasOffers {
 		p.recallOutages(since)

@@ -118,7 +118,8 @@ func newReader(text string, maxBytes int) *reader {
 func (r *reader) flag() bool      { return r.Uvarint() != 0 }
 func (r *reader) texts() []string { return readList(r, r.Text) }
 
-// count reads the length of a list. An element can take a hundred times its encoded size in memory, so their total is limited.
+// count reads the length of a list. An element can take a hundred times its encoded size in memory, so their total is
+// limited.
 func (r *reader) count() int {
 	n := r.Uvarint()
 	if n > uint64(r.items) {

@@ -1,9 +1,9 @@
 // Package offer encodes the Redis programs that a proxy offers to the primary, and the primary's verdicts. Each offer is one
-// [kv.OpCall]. See "Offers" in docs/protocol.md.
+// [kv.OpCall]. See pkg/redis/DESIGN.md.
 //
-// A primary runs only the offers of its own release, whose commands are certain to behave like the proxy's. Just three things
-// are therefore fixed across releases: an offer begins with its release, a verdict begins with its [Reason], and an empty
-// verdict means [Unavailable].
+// A primary runs only the offers of its own release, whose commands are certain to behave like the proxy's. Just three
+// things are therefore fixed across releases: an offer begins with its release, a verdict begins with its [Reason], and
+// an empty verdict means [Unavailable].
 //
 // The package may import executor and the packages below it.
 package offer
