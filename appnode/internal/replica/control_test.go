@@ -73,7 +73,9 @@ func TestAppend_FailsAfterEpochEnds(t *testing.T) {
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
 		last := a.replica.Status().Position
-		require.Error(t, inGoroutine(func() error { return oldEpoch.append(batch) }))
+		require.False(t, inGoroutine(func() bool { return oldEpoch.addToOpen(batch) }))
+		oldEpoch.seal(batch)
+		require.Error(t, inGoroutine(func() error { return oldEpoch.append(batch, func() {}) }))
 		require.Len(t, w.done, 1)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf((<-w.done).err))
 		require.Equal(t, last, a.replica.Status().Position)

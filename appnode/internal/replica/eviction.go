@@ -13,7 +13,7 @@ import (
 // cacheCheckInterval is how soon an idle cache yields memory to other maps.
 const cacheCheckInterval = 50 * time.Millisecond
 
-// evictions returns the writes that shrink the map's caches. They must come first in their batch, because another write
+// evictions returns the writes that shrink the map's caches. They must be evaluated next, because another write
 // could rewrite or rename the chosen keys. Only the writer calls it.
 func (e *primaryEpoch) evictions() (writes []*write) {
 	if e.latest.CacheBytes() == 0 {

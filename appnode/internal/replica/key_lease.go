@@ -179,6 +179,9 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	if e.inFlight != nil {
 		lastSeq = e.inFlight.chunk.last
 	}
+	if e.open != nil {
+		lastSeq = e.open.chunk.last
+	}
 	e.leaseClock.dropStalledRound(core.Primary().AckedRound())
 	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, lastSeq})
 }
