@@ -1,0 +1,34 @@
+package mutants
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+)
+
+// TestOfferMutants removes the rules by which offered commands run once and in order.
+func TestOfferMutants(t *testing.T) {
+	const (
+		tests   = "./deploy/test/integration/redis"
+		call    = "pkg/store/call.go"
+		primary = "appnode/internal/replica/primary.go"
+		writer  = "appnode/internal/replica/primary_write.go"
+	)
+
+	caughtBy(t, tests, "TestOffers_RunOnceAndInOrder",
+		mutant.One("a decline follows the lookup of the ID", writer, "if err := p.prepareOffers(w); err != nil {",
+			"if t.IsCall() && p.settings.offersDisabled.Load() { return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true}}, nil }\n"+
+				"if err := p.prepareOffers(w); err != nil {"),
+		mutant.One("a call with a record counts as a write", call, "eval.unrevised = true", ""))
+	caughtBy(t, tests, "TestOffers_ChainsEndWithRollback",
+		mutant.One("a rollback ends all chains", writer, "e.evaluator = nil", ""))
+	caughtBy(t, tests, "TestOffers_UnrecordedOfferStartsNoChain",
+		mutant.One("a call without a record advances no chain", call, "if isRead() {", "if isRead() { if next.Call != nil { next.Call.OnRecord() }"))
+	caughtBy(t, tests, "TestOffers_ChainsEndWithEpoch", mutant.Mutant{Rule: "a new epoch ends all chains", Edits: []mutant.Edit{
+		{File: primary, Old: "type primary struct {", New: "type primary struct {\nkept *evaluator.Evaluator"},
+		{File: "appnode/internal/replica/offers.go", Old: "return e.evaluator.Bind(w.offers)",
+			New: "if e.kept == nil { e.kept = e.evaluator }\nreturn e.kept.Bind(w.offers)"},
+	}})
+	caughtBy(t, tests, "TestOffers_DelayedAttemptHasNoEffect",
+		mutant.One("a retry is not a first attempt", "pkg/transport/routing/retry.go", "r.txn.IsFirstAttempt = false", ""))
+}
