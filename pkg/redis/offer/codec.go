@@ -122,7 +122,7 @@ func (r *reader) texts() []string { return readList(r, r.Text) }
 // limited.
 func (r *reader) count() int {
 	n := r.Uvarint()
-	if n > uint64(r.items) {
+	if n > uint64(min(r.items, r.Len())) { // Each takes at least a byte.
 		r.Fail("too many elements")
 		return 0
 	}
