@@ -134,7 +134,7 @@ func (n *Node) Prepare(t *kv.Txn, pace func() error) (request *Request, _ error)
 		}
 	}()
 
-	bytes := 0
+	bytes, pinned := 0, int64(0)
 	for i := range t.Then {
 		header, invalid := offer.DecodeHeader(t.Then[i].Value, n.options.Release)
 		if invalid != nil {
@@ -149,7 +149,8 @@ func (n *Node) Prepare(t *kv.Txn, pace func() error) (request *Request, _ error)
 			if err := pace(); err != nil {
 				return nil, err
 			}
-			if script, ok := n.loadCaches().scripts.Load(text); ok {
+			if script, ok := n.loadCaches().scripts.Load(text); ok && pinned+script.Memory() <= maxPinnedBytes {
+				pinned += script.Memory()
 				request.scripts = append(request.scripts, script)
 			}
 		}
@@ -157,10 +158,13 @@ func (n *Node) Prepare(t *kv.Txn, pace func() error) (request *Request, _ error)
 	return request, nil
 }
 
-// A request pins scripts up to maxRequestScriptBytes, and each counts as minScriptBytes more than its text.
+// A request compiles scripts up to maxRequestScriptBytes, and each counts as minScriptBytes more than its text.
 const (
 	maxRequestScriptBytes = 2 * offer.MaxScriptBytes
 	minScriptBytes        = 1 << 10
+
+	// maxPinnedBytes limits the compiled code that a request keeps while it is queued. The rest is only in the cache.
+	maxPinnedBytes = 256 << 10
 )
 
 // Evaluator runs the offers for one map. Only the map's writer may use it, and must replace it whenever a record that it has

@@ -50,6 +50,9 @@ type Handle struct{ script *script }
 // Size returns the bytes of the script's text.
 func (h Handle) Size() int { return len(h.script.text) }
 
+// Memory estimates the bytes that h retains.
+func (h Handle) Memory() int64 { return h.script.memory() }
+
 // Load compiles and caches a script, and reports whether it could.
 func (r *Runner) Load(text string) (_ Handle, ok bool) {
 	loaded, rejection := r.compileScript(text)
