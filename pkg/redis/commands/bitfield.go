@@ -165,8 +165,13 @@ func bitfieldCommand(name string, readOnly bool) executor.Command {
 		padString(c, size)
 
 		replies := make([]resp.Reply, len(operations))
+		hasWritten := false
 		for i, o := range operations {
 			replies[i] = o.apply(c)
+			hasWritten = hasWritten || (o.writes && replies[i] != nil)
+		}
+		if size > 0 && !hasWritten { // Every write has overflowed. Redis pads the string without an event.
+			c.Notify(0, keyevent.None)
 		}
 		return replies
 	}
