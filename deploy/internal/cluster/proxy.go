@@ -37,6 +37,11 @@ type Proxy struct {
 
 // CacheHits returns the number of keys that the proxy has served from its read cache. It must not require a password.
 func (p Proxy) CacheHits(ctx context.Context) (float64, error) {
+	return p.Metric(ctx, `understudy_proxy_redis_cache_reads_total{result="hit"}`)
+}
+
+// Metric returns the value of a series, which must be spelled as in /metrics. The proxy must not require a password.
+func (p Proxy) Metric(ctx context.Context, series string) (float64, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.Address+"/metrics", nil)
 	if err != nil {
 		return 0, err
@@ -52,11 +57,11 @@ func (p Proxy) CacheHits(ctx context.Context) (float64, error) {
 		return 0, err
 	}
 	for line := range strings.Lines(string(metrics)) {
-		if value, ok := strings.CutPrefix(line, `understudy_proxy_redis_cache_reads_total{result="hit"} `); ok {
+		if value, ok := strings.CutPrefix(line, series+" "); ok {
 			return strconv.ParseFloat(strings.TrimSpace(value), 64)
 		}
 	}
-	return 0, fmt.Errorf("scrape %s: %s, without the metric of cache hits", p.Address, resp.Status)
+	return 0, fmt.Errorf("scrape %s: %s, without %s", p.Address, resp.Status, series)
 }
 
 // StartProxy starts a local proxy, and waits until it accepts connections. A secure cluster must be ready, because the

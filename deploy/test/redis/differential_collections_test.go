@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -43,12 +44,12 @@ func TestDifferential_AgreesOnCollections(t *testing.T) {
 
 	for i, pages := range []struct {
 		name  string
-		start func(*testing.T) servers
+		start func(*testing.T, path) servers
 	}{{"default pages", startServers}, {"tiny pages", startServersWithTinyPages}} {
 		for version := 2; version <= 3; version++ {
 			t.Run(fmt.Sprint(pages.name, " RESP", version), func(t *testing.T) {
 				t.Parallel()
-				runRounds(t, pages.start(t), collectionRounds, (i+1)<<24+version<<16, func(r *round) {
+				runRounds(t, pages.start, collectionRounds, (i+1)<<24+version<<16, func(r *round) {
 					r.coverage = seen
 					r.runCollections(strconv.Itoa(version))
 					completed.Add(1)
@@ -58,18 +59,19 @@ func TestDifferential_AgreesOnCollections(t *testing.T) {
 	}
 }
 
-// startServersWithTinyPages runs the proxy in this process, because no flag sets the size of pages.
-func startServersWithTinyPages(t *testing.T) servers {
-	c := startPair(t)
+// startServersWithTinyPages is like [startServers]. It runs the proxy in this process, because no flag sets the size of pages.
+func startServersWithTinyPages(t *testing.T, p path) servers {
+	c := p.startPair(t, "tiny")
 	login, err := secure.NewLogin(secure.Credentials{}, c.Dial, zerolog.Nop())
 	require.NoError(t, err)
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 
 	socket := proxy.Socket{Listener: listener, Address: listener.Addr().String()}
+	ctx, stop := context.WithCancel(context.WithoutCancel(t.Context())) // Cleanups still read metrics.
 	stopped := make(chan error)
 	go func() {
-		stopped <- proxy.Run(t.Context(), &proxy.Sockets{Clients: []proxy.Socket{socket}}, proxy.Options{
+		stopped <- proxy.Run(ctx, &proxy.Sockets{Clients: []proxy.Socket{socket}}, proxy.Options{
 			Addresses: []string{strings.TrimPrefix(c.MonitorURL(), "http://")},
 			Login:     login,
 			Map:       "shop",
@@ -82,7 +84,12 @@ func startServersWithTinyPages(t *testing.T) servers {
 			Uptime:       daemon.Uptime,
 		})
 	}()
-	t.Cleanup(func() { require.NoError(t, <-stopped) })
+	t.Cleanup(func() {
+		stop()
+		require.NoError(t, <-stopped)
+	})
+
+	p.require(t, socket.Address)
 	return servers{proxy: socket.Address, redis: startReferenceRedis(t)}
 }
 
@@ -223,33 +230,39 @@ func TestDifferential_GeneratesAllStringAndKeyCommands(t *testing.T) {
 
 func TestDifferential_ParsesScoresLikeRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServers(t), generator: newGenerator(1, 0)}
-	c := r.connect("first", "3")
 
-	for _, number := range append(strings.Fields("1e-320 1e-400 1e17 1e22 0."+strings.Repeat("0", 400)+"1"), unusualFloats...) {
-		r.send(c, command("ZADD", "a", "0", "zero", "1", "one"), command("ZADD", "a", number, "member"),
-			command("ZSCORE", "a", "member"), command("ZCOUNT", "a", number, "inf"), command("ZCOUNT", "a", "0", "("+number))
-	}
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServers(t, p))
+		c := r.connect("first", "3")
+
+		for _, number := range append(strings.Fields("1e-320 1e-400 1e17 1e22 0."+strings.Repeat("0", 400)+"1"), unusualFloats...) {
+			r.send(c, command("ZADD", "a", "0", "zero", "1", "one"), command("ZADD", "a", number, "member"),
+				command("ZSCORE", "a", "member"), command("ZCOUNT", "a", number, "inf"), command("ZCOUNT", "a", "0", "("+number))
+		}
+	})
 }
 
 // The random rounds have too few elements for a scan with several steps, or for an approximate trim.
 func TestDifferential_AgreesOnLongCollections(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServersWithTinyPages(t), generator: newGenerator(chosenSeed(t), 0)}
-	c := r.connect("first", "2")
 
-	r.send(c, command("XADD", "stream", "99999999999999-18446744073709551610", "in the", "future"))
-	for i := range 450 {
-		number := strconv.Itoa(i)
-		name := pick(r.generator, "", strings.Repeat("a", 40)) + number
-		r.send(c, command("HSET", "hash", name, number), command("SADD", "set", name),
-			command("ZADD", "zset", r.word("1 2.5"), name), command("XADD", "stream", "MAXLEN", "~", "230", "*", name, number),
-			command("XLEN", "stream"))
-	}
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServersWithTinyPages(t, p))
+		c := r.connect("first", "2")
 
-	for _, prefix := range [][]string{{"HSCAN", "hash"}, {"SSCAN", "set"}, {"ZSCAN", "zset"}} {
-		r.scan(c, prefix)
-		r.scan(c, prefix, "MATCH", "a*1", "COUNT", "70")
-	}
-	r.send(c, command("XTRIM", "stream", "MAXLEN", "~", "0", "LIMIT", "150"), command("XRANGE", "stream", "-", "+"))
+		r.send(c, command("XADD", "stream", "99999999999999-18446744073709551610", "in the", "future"))
+		for i := range 450 {
+			number := strconv.Itoa(i)
+			name := pick(r.generator, "", strings.Repeat("a", 40)) + number
+			r.send(c, command("HSET", "hash", name, number), command("SADD", "set", name),
+				command("ZADD", "zset", r.word("1 2.5"), name), command("XADD", "stream", "MAXLEN", "~", "230", "*", name, number),
+				command("XLEN", "stream"))
+		}
+
+		for _, prefix := range [][]string{{"HSCAN", "hash"}, {"SSCAN", "set"}, {"ZSCAN", "zset"}} {
+			r.scan(c, prefix)
+			r.scan(c, prefix, "MATCH", "a*1", "COUNT", "70")
+		}
+		r.send(c, command("XTRIM", "stream", "MAXLEN", "~", "0", "LIMIT", "150"), command("XRANGE", "stream", "-", "+"))
+	})
 }

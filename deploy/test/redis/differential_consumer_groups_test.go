@@ -39,10 +39,10 @@ func TestDifferential_AgreesOnConsumerGroups(t *testing.T) {
 	templates := strings.Split(groupTemplates, "\n")
 	templates = append(templates, slices.Repeat(templates[:1], 4)...)
 
-	for version, start := range map[int]func(*testing.T) servers{2: startServersWithTinyPages, 3: startServers} {
+	for version, start := range map[int]func(*testing.T, path) servers{2: startServersWithTinyPages, 3: startServers} {
 		t.Run(fmt.Sprint("RESP", version), func(t *testing.T) {
 			t.Parallel()
-			runRounds(t, start(t), 4, 3<<24+version<<16, func(r *round) {
+			runRounds(t, start, 4, 3<<24+version<<16, func(r *round) {
 				c := r.connect("first", strconv.Itoa(version))
 				r.send(c, command("FLUSHALL"), command("SET", "NAMES", "not a stream"))
 

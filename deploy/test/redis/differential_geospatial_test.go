@@ -66,29 +66,32 @@ func isSameCoordinate(r request, redis, ours reply) bool {
 // Places crowd around the poles, the date line and the origin, where cells wrap around or change all their bits.
 func TestDifferential_AgreesAtEdgesOfMap(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServersWithTinyPages(t), generator: newGenerator(chosenSeed(t), 0)}
-	c := r.connect("first", "3")
 
-	coordinate := func(limit float64) string {
-		inset := pick(r.generator, 0, r.Float64()/1e4, r.Float64(), 10*r.Float64(), limit*r.Float64(), limit-r.Float64())
-		return fmt.Sprint(pick(r.generator, -1.0, 1.0) * (limit - inset))
-	}
-	point := func() string { return coordinate(180) + " " + coordinate(85.05112878) }
-	length := func() string { return fmt.Sprint(math.Pow(10, 8*r.Float64())) }
-	send := func(format string, args ...any) { r.send(c, command(r.expand(fmt.Sprintf(format, args...))...)) }
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServersWithTinyPages(t, p))
+		c := r.connect("first", "3")
 
-	for i := range 300 {
-		send("GEOADD K %s %d", point(), i)
-		send("GEOPOS K %d", i)
-		send("GEOHASH K %d", i)
-		send("GEODIST K %d %d", i, r.IntN(i+1))
-	}
-	send("ZRANGE K 0 -1 WITHSCORES")
+		coordinate := func(limit float64) string {
+			inset := pick(r.generator, 0, r.Float64()/1e4, r.Float64(), 10*r.Float64(), limit*r.Float64(), limit-r.Float64())
+			return fmt.Sprint(pick(r.generator, -1.0, 1.0) * (limit - inset))
+		}
+		point := func() string { return coordinate(180) + " " + coordinate(85.05112878) }
+		length := func() string { return fmt.Sprint(math.Pow(10, 8*r.Float64())) }
+		send := func(format string, args ...any) { r.send(c, command(r.expand(fmt.Sprintf(format, args...))...)) }
 
-	for range 500 {
-		send("GEOSEARCH K FROMLONLAT %s BYRADIUS %s M [COUNT 5 ANY] WITHDIST", point(), length())
-		send("GEOSEARCH K FROMMEMBER %d BYBOX %s %s M WITHHASH", r.IntN(300), length(), length())
-	}
+		for i := range 300 {
+			send("GEOADD K %s %d", point(), i)
+			send("GEOPOS K %d", i)
+			send("GEOHASH K %d", i)
+			send("GEODIST K %d %d", i, r.IntN(i+1))
+		}
+		send("ZRANGE K 0 -1 WITHSCORES")
+
+		for range p.share(500) {
+			send("GEOSEARCH K FROMLONLAT %s BYRADIUS %s M [COUNT 5 ANY] WITHDIST", point(), length())
+			send("GEOSEARCH K FROMMEMBER %d BYBOX %s %s M WITHHASH", r.IntN(300), length(), length())
+		}
+	})
 }
 
 // The C library does not always round correctly, so a few distances may differ in their last digits.
@@ -96,7 +99,7 @@ func TestDifferential_StoresDistancesLikeRedis(t *testing.T) {
 	const places = 5000
 
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
+	r := &round{t: t, servers: startServersOf(t, startPair(t)), generator: newGenerator(chosenSeed(t), 0)}
 	c := r.connect("first", "2")
 
 	add, read := []string{"GEOADD", "places"}, []string{"ZMSCORE", "distances"}

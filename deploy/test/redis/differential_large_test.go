@@ -20,37 +20,40 @@ const largeCommands = `SET a @, SET b @ GET, SETNX b @, MSET a @ b @, APPEND a @
 
 func TestDifferential_AgreesOnLargeValues(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
-	c := r.connect("first", "2")
 
-	text := strings.Repeat("abcdefghijklm", 200_000)
-	expand := func(template string) request {
-		args := strings.Fields(template)
-		for i, arg := range args {
-			switch {
-			case arg == "@": // The second size is around that from which an element overflows.
-				size := pick(r.generator, 9, kv.MaxValue-515-r.IntN(15), kv.MaxValue, kv.MaxValue+1, 2<<20)
-				args[i] = text[r.IntN(2):][:size]
-			case arg == "#":
-				args[i] = r.word("0 1 2 3")
-			case arg != strings.ToUpper(arg):
-				args[i] = strings.Repeat("k", kv.MaxKey-len(arg)) + arg
-			}
-		}
-		return command(args...)
-	}
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServers(t, p))
+		c := r.connect("first", "2")
 
-	templates := strings.Split(largeCommands, ",")
-	for range 3 {
-		for _, template := range templates {
-			if r.oneIn(2) {
-				r.send(c, command("MULTI"), expand(pick(r.generator, templates...)), expand(template), command("EXEC"))
-			} else {
-				r.send(c, expand(template))
+		text := strings.Repeat("abcdefghijklm", 200_000)
+		expand := func(template string) request {
+			args := strings.Fields(template)
+			for i, arg := range args {
+				switch {
+				case arg == "@": // The second size is around that from which an element overflows.
+					size := pick(r.generator, 9, kv.MaxValue-515-r.IntN(15), kv.MaxValue, kv.MaxValue+1, 2<<20)
+					args[i] = text[r.IntN(2):][:size]
+				case arg == "#":
+					args[i] = r.word("0 1 2 3")
+				case arg != strings.ToUpper(arg):
+					args[i] = strings.Repeat("k", kv.MaxKey-len(arg)) + arg
+				}
 			}
+			return command(args...)
 		}
-		r.scan(c, []string{"SCAN"}, "TYPE", "string")
-	}
+
+		templates := strings.Split(largeCommands, ",")
+		for range p.share(3) {
+			for _, template := range templates {
+				if r.oneIn(2) {
+					r.send(c, command("MULTI"), expand(pick(r.generator, templates...)), expand(template), command("EXEC"))
+				} else {
+					r.send(c, expand(template))
+				}
+			}
+			r.scan(c, []string{"SCAN"}, "TYPE", "string")
+		}
+	})
 }
 
 // In these commands, "@" is a member that is often large, and "#" a small number. All scores in lex are equal.
@@ -62,25 +65,28 @@ const largeMemberCommands = `ZADD a # @ # @ # @, ZADD b GT CH # @ # @, ZINCRBY a
 
 func TestDifferential_AgreesOnLargeMembers(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
-	c := r.connect("first", "2")
 
-	// The members differ within their first KiB, because their order would otherwise not be that of Redis.
-	var members []string
-	text := strings.Repeat("abcdefghijklm", 200_000)
-	for i, size := range []int{2 << 20, 9, collection.MaxElement + 1, collection.MaxElement, kv.MaxValue + 1, 2000} {
-		members = append(members, text[i:][:size])
-	}
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServers(t, p))
+		c := r.connect("first", "2")
 
-	for range 3 {
-		for template := range strings.SplitSeq(largeMemberCommands, ",") {
-			args := strings.Fields(template)
-			for i, arg := range args {
-				arg = strings.Replace(arg, "#", r.word("0 1 2 3"), 1)
-				args[i] = strings.Replace(arg, "@", pick(r.generator, members...), 1)
-			}
-			r.send(c, command(args...))
+		// The members differ within their first KiB, because their order would otherwise not be that of Redis.
+		var members []string
+		text := strings.Repeat("abcdefghijklm", 200_000)
+		for i, size := range []int{2 << 20, 9, collection.MaxElement + 1, collection.MaxElement, kv.MaxValue + 1, 2000} {
+			members = append(members, text[i:][:size])
 		}
-		r.scan(c, []string{"ZSCAN", "lex"})
-	}
+
+		for range p.share(3) {
+			for template := range strings.SplitSeq(largeMemberCommands, ",") {
+				args := strings.Fields(template)
+				for i, arg := range args {
+					arg = strings.Replace(arg, "#", r.word("0 1 2 3"), 1)
+					args[i] = strings.Replace(arg, "@", pick(r.generator, members...), 1)
+				}
+				r.send(c, command(args...))
+			}
+			r.scan(c, []string{"ZSCAN", "lex"})
+		}
+	})
 }

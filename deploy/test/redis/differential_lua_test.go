@@ -43,30 +43,33 @@ var programKinds = []programKind{
 // Redis and the proxy run the same generated programs, and must both return the same reply or both fail.
 func TestDifferential_RunsLuaLikeRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	seed := chosenSeed(t)
-	total, err := strconv.Atoi(cmp.Or(os.Getenv(programsVariable), defaultPrograms))
-	require.NoError(t, err, programsVariable)
-	require.Positive(t, total, programsVariable)
 
-	count := (total + len(programKinds) - 1) / len(programKinds)
-	servers := startServers(t)
+	onEachPath(t, func(t *testing.T, p path) {
+		seed := chosenSeed(t)
+		total, err := strconv.Atoi(cmp.Or(os.Getenv(programsVariable), defaultPrograms))
+		require.NoError(t, err, programsVariable)
+		require.Positive(t, total, programsVariable)
 
-	for stream, kind := range programKinds {
-		t.Run(kind.grammar+"_RESP"+kind.version, func(t *testing.T) {
-			r := &round{t: t, servers: servers, generator: newGenerator(seed, uint64(stream))}
-			e := newExpander(t, r.generator, "common", kind.grammar)
-			programs := repeat(count, func() string { return e.expand("program", nil) })
+		count := (p.share(total) + len(programKinds) - 1) / len(programKinds)
+		servers := startServers(t, p)
 
-			differing, rejected := comparePrograms(t, r.connect("first", kind.version), e.expand("prelude", nil), programs)
-			t.Logf("%s=%d: Redis rejected %d of %d programs", seedVariable, seed, len(rejected), count)
-			if len(differing) > 0 {
-				t.Fatalf("%d of %d programs differ:\n%s", len(differing), count, describeShortest(differing))
-			}
+		for stream, kind := range programKinds {
+			t.Run(kind.grammar+"_RESP"+kind.version, func(t *testing.T) {
+				r := &round{t: t, servers: servers, generator: newGenerator(seed, uint64(p.index()<<12+stream))}
+				e := newExpander(t, r.generator, "common", kind.grammar)
+				programs := repeat(count, func() string { return e.expand("program", nil) })
 
-			// A mistake in a grammar would otherwise pass, because both servers reject its programs.
-			require.LessOrEqual(t, len(rejected), 3+count/20, "Redis rejects too many programs:\n%s", describeShortest(rejected))
-		})
-	}
+				differing, rejected := comparePrograms(t, r.connect("first", kind.version), e.expand("prelude", nil), programs)
+				t.Logf("%s=%d: Redis rejected %d of %d programs", seedVariable, seed, len(rejected), count)
+				if len(differing) > 0 {
+					t.Fatalf("%d of %d programs differ:\n%s", len(differing), count, describeShortest(differing))
+				}
+
+				// A mistake in a grammar would otherwise pass, because both servers reject its programs.
+				require.LessOrEqual(t, len(rejected), 3+count/20, "Redis rejects too many programs:\n%s", describeShortest(rejected))
+			})
+		}
+	})
 }
 
 // outcome is a program, without its prelude, and the replies to it.

@@ -11,30 +11,47 @@ import (
 // Each random command must cause the keyspace notifications that it causes in Redis.
 func TestDifferential_NotifiesLikeRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
-	c, subscriber := r.connect("client", "2"), r.connect("subscriber", "2")
-	r.send(c, command("CONFIG", "SET", "notify-keyspace-events", "Eg$lshzt"))
-	r.send(subscriber, command("PSUBSCRIBE", "__keyevent@*"))
 
-	for i := range 4000 {
-		if i%200 == 0 {
-			r.send(c, command("FLUSHALL"))
-		}
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServers(t, p))
+		c, subscriber := r.connect("client", "2"), r.connect("subscriber", "2")
+		r.send(c, command("CONFIG", "SET", "notify-keyspace-events", "Eg$lshzt"))
+		r.send(subscriber, command("PSUBSCRIBE", "__keyevent@*"))
 
-		req := r.dataCommand(r.key())
-		if !r.oneIn(4) {
-			req = r.collectionCommand()
-		}
-		r.send(c, req, command("PUBLISH", "__keyevent@end", ""))
+		// This pads the string, but sets no bit.
+		r.send(c, command("BITFIELD", "a", "OVERFLOW", "FAIL", "INCRBY", "u1", "0", "5"), command("PUBLISH", "__keyevent@end", ""))
+		require.Equal(t, readEvents(t, subscriber.redis), readEvents(t, subscriber.ours))
 
-		redis, ours := readEvents(t, subscriber.redis), readEvents(t, subscriber.ours)
-		if name := strings.ToUpper(req.args[0]); name == "MSET" || name == "MSETNX" {
-			redis = slices.Compact(redis) // Redis sends an event for each repetition of a key.
+		for i := range p.share(4000) {
+			if i%200 == 0 {
+				r.send(c, command("FLUSHALL"))
+			}
+
+			req := r.dataCommand(r.key())
+			if !r.oneIn(4) {
+				req = r.collectionCommand()
+			}
+			trimmedLength := func() (length string) {
+				if req.is("LTRIM") && len(req.args) > 1 {
+					length = r.ask(c.redis, "LLEN", req.args[1]).text
+				}
+				return length
+			}
+			lengthBefore := trimmedLength()
+			r.send(c, req, command("PUBLISH", "__keyevent@end", ""))
+
+			redis, ours := readEvents(t, subscriber.redis), readEvents(t, subscriber.ours)
+			if name := strings.ToUpper(req.args[0]); name == "MSET" || name == "MSETNX" {
+				redis = slices.Compact(redis) // Redis sends an event for each repetition of a key.
+			}
+			if req.is("LTRIM") && trimmedLength() == lengthBefore {
+				redis = nil // The reference documents that keeping every element sends no event.
+			}
+			if !slices.Equal(redis, ours) {
+				r.fail(req.args, redis, ours)
+			}
 		}
-		if !slices.Equal(redis, ours) {
-			r.fail(req.args, redis, ours)
-		}
-	}
+	})
 }
 
 // readEvents returns the notifications up to the test's own message, grouped by key.

@@ -8,40 +8,40 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"understudy.example/deploy/internal/cluster"
 )
 
 // With a single proxy, every count is exact immediately.
 func TestDifferential_PublishesLikeRedis(t *testing.T) {
 	requireReferenceRedis(t)
 
-	for _, version := range []string{"2", "3"} {
-		r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
-		publisher, subscriber := r.connect("publisher", version), r.connect("subscriber", version)
-		for range 300 {
-			change := r.expand(pick(r.generator,
-				"SUBSCRIBE|UNSUBSCRIBE|SSUBSCRIBE|SUNSUBSCRIBE channel [channel]", "PSUBSCRIBE|PUNSUBSCRIBE pattern"))
-			r.send(subscriber, command(change...))
-			r.receive(subscriber, change, len(change)-2)
+	onEachPath(t, func(t *testing.T, p path) {
+		for _, version := range []string{"2", "3"} {
+			r := p.newRound(t, startServers(t, p))
+			publisher, subscriber := r.connect("publisher", version), r.connect("subscriber", version)
+			for range p.share(300) {
+				change := r.expand(pick(r.generator,
+					"SUBSCRIBE|UNSUBSCRIBE|SSUBSCRIBE|SUNSUBSCRIBE channel [channel]", "PSUBSCRIBE|PUNSUBSCRIBE pattern"))
+				r.send(subscriber, command(change...))
+				r.receive(subscriber, change, len(change)-2)
 
-			other := r.expand(pick(r.generator, "PING [element]", "GET a", "SUBSCRIBE|PSUBSCRIBE|SSUBSCRIBE|GET|NOSUCH"))
-			r.send(subscriber, command(other...))
-			r.send(publisher, command("PUBSUB", "NUMPAT"), command(r.expand(pubsubQuery)...))
+				other := r.expand(pick(r.generator, "PING [element]", "GET a", "SUBSCRIBE|PSUBSCRIBE|SSUBSCRIBE|GET|NOSUCH"))
+				r.send(subscriber, command(other...))
+				r.send(publisher, command("PUBSUB", "NUMPAT"), command(r.expand(pubsubQuery)...))
 
-			message := r.publication()
-			receivers := r.ask(publisher.redis, message...)
-			require.Equal(t, receivers, r.ask(publisher.ours, message...), "%q", message)
-			count, _ := strconv.Atoi(receivers.text)
-			r.receive(subscriber, message, count)
+				message := r.publication()
+				receivers := r.ask(publisher.redis, message...)
+				require.Equal(t, receivers, r.ask(publisher.ours, message...), "%q", message)
+				count, _ := strconv.Atoi(receivers.text)
+				r.receive(subscriber, message, count)
+			}
+
+			// With more than one subscription of a kind, these would confirm in any order.
+			r.send(publisher, command("SUBSCRIBE", "a"), command("PUNSUBSCRIBE"), command("PSUBSCRIBE", "*"),
+				command("UNSUBSCRIBE"), command("PUNSUBSCRIBE"), command("UNSUBSCRIBE"), command("GET", "a"))
+			r.send(publisher, command("SSUBSCRIBE", "a"), command("UNSUBSCRIBE"), command("GET", "a"),
+				command("SUNSUBSCRIBE"), command("SUNSUBSCRIBE"), command("GET", "a"))
 		}
-
-		// With more than one subscription of a kind, these would confirm in any order.
-		r.send(publisher, command("SUBSCRIBE", "a"), command("PUNSUBSCRIBE"), command("PSUBSCRIBE", "*"),
-			command("UNSUBSCRIBE"), command("PUNSUBSCRIBE"), command("UNSUBSCRIBE"), command("GET", "a"))
-		r.send(publisher, command("SSUBSCRIBE", "a"), command("UNSUBSCRIBE"), command("GET", "a"),
-			command("SUNSUBSCRIBE"), command("SUNSUBSCRIBE"), command("GET", "a"))
-	}
+	})
 }
 
 // receive compares the next replies that a command has caused, in any order.
@@ -72,24 +72,26 @@ func (r *round) publication() []string {
 func TestDifferential_TwoProxiesPublishLikeOneRedis(t *testing.T) {
 	requireReferenceRedis(t)
 
-	for _, version := range []string{"2", "3"} {
-		t.Run("RESP"+version, func(t *testing.T) {
-			t.Parallel()
-			r := startPubsubRound(t, version)
+	onEachPath(t, func(t *testing.T, p path) {
+		for _, version := range []string{"2", "3"} {
+			t.Run("RESP"+version, func(t *testing.T) {
+				t.Parallel()
+				r := startPubsubRound(t, p, version)
 
-			for range 12 {
-				for range 8 {
-					r.change("SUBSCRIBE|SSUBSCRIBE channel [channel]", "PSUBSCRIBE pattern")
+				for range p.share(12) {
+					for range 8 {
+						r.change("SUBSCRIBE|SSUBSCRIBE channel [channel]", "PSUBSCRIBE pattern")
+						r.publishAndCount()
+					}
+					for range 30 {
+						r.change("UNSUBSCRIBE|SUNSUBSCRIBE channel [channel]", "PUNSUBSCRIBE pattern")
+					}
+					r.awaitDepartures()
 					r.publishAndCount()
 				}
-				for range 30 {
-					r.change("UNSUBSCRIBE|SUNSUBSCRIBE channel [channel]", "PUNSUBSCRIBE pattern")
-				}
-				r.awaitDepartures()
-				r.publishAndCount()
-			}
-		})
-	}
+			})
+		}
+	})
 }
 
 // pubsubRound is a round whose clients are spread over two proxies.
@@ -98,15 +100,13 @@ type pubsubRound struct {
 	publishers, subscribers []client // by proxy
 }
 
-func startPubsubRound(t *testing.T, version string) pubsubRound {
-	c := startCluster(t, false)
-	r := pubsubRound{round: &round{t: t, servers: servers{redis: startReferenceRedis(t)}, generator: newGenerator(chosenSeed(t), 0)}}
+func startPubsubRound(t *testing.T, p path, version string) pubsubRound {
+	c := p.startPair(t)
+	r := pubsubRound{round: p.newRound(t, servers{redis: startReferenceRedis(t)})}
 
 	for _, name := range []string{"web1", "web2"} {
-		proxy, err := c.StartProxy(patientContext(t), cluster.ProxyOptions{Name: name})
-		require.NoError(t, err)
-
-		r.servers.proxy = proxy.Address
+		r.servers.proxy = startNamedProxy(t, c, name, "--map", "shop")
+		p.require(t, r.servers.proxy)
 		r.publishers = append(r.publishers, r.connect("publisher at "+name, version))
 		r.subscribers = append(r.subscribers, r.connect("subscriber at "+name, version))
 	}

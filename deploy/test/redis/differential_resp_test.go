@@ -43,6 +43,14 @@ func (c connection) send(text string) error {
 	return err
 }
 
+// call sends one command, and returns its reply.
+func (c connection) call(args ...string) (reply, error) {
+	if err := c.send(encodeArray(args...)); err != nil {
+		return reply{}, err
+	}
+	return c.read()
+}
+
 func (c connection) read() (reply, error) {
 	line, err := c.in.ReadString('\n')
 	if err != nil {

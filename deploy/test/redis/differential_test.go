@@ -35,13 +35,20 @@ func TestDifferential_AgreesWithRedis(t *testing.T) {
 	for version := 2; version <= 3; version++ {
 		t.Run(fmt.Sprint("RESP", version), func(t *testing.T) {
 			t.Parallel()
-			runRounds(t, startServers(t), rounds, version<<16, func(r *round) { r.run(strconv.Itoa(version)) })
+			runRounds(t, startServers, rounds, version<<16, func(r *round) { r.run(strconv.Itoa(version)) })
 		})
 	}
 }
 
-// runRounds runs each round as a subtest, with its own stream of random numbers.
-func runRounds(t *testing.T, servers servers, count, firstStream int, run func(*round)) {
+// runRounds divides count rounds among the paths.
+func runRounds(t *testing.T, start func(*testing.T, path) servers, count, firstStream int, run func(*round)) {
+	onEachPath(t, func(t *testing.T, p path) {
+		runRoundsOn(t, start(t, p), p.share(count), firstStream+p.index()<<12, run)
+	})
+}
+
+// runRoundsOn runs each round as a subtest, with its own stream of random numbers.
+func runRoundsOn(t *testing.T, servers servers, count, firstStream int, run func(*round)) {
 	seed := chosenSeed(t)
 	hitsBefore := awaitReadCache(t, servers.proxy)
 
@@ -92,14 +99,17 @@ func cacheHits(t *testing.T, proxy string) float64 {
 // The random rounds rarely add two unusual numbers, because most of their values are integers or text.
 func TestDifferential_AddsFloatsLikeRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	r := &round{t: t, servers: startServers(t), generator: newGenerator(chosenSeed(t), 0)}
-	c := r.connect("first", "2")
 
-	for _, number := range slices.Concat(unusualFloats, repeat(500, r.float)) {
-		r.send(c,
-			command("DEL", "a"), command("INCRBYFLOAT", "a", number), command("INCRBYFLOAT", "a", number),
-			command("SET", "a", number), command("INCRBYFLOAT", "a", r.float()), command("GET", "a"))
-	}
+	onEachPath(t, func(t *testing.T, p path) {
+		r := p.newRound(t, startServers(t, p))
+		c := r.connect("first", "2")
+
+		for _, number := range slices.Concat(unusualFloats, repeat(p.share(500), r.float)) {
+			r.send(c,
+				command("DEL", "a"), command("INCRBYFLOAT", "a", number), command("INCRBYFLOAT", "a", number),
+				command("SET", "a", number), command("INCRBYFLOAT", "a", r.float()), command("GET", "a"))
+		}
+	})
 }
 
 func chosenSeed(t *testing.T) uint64 {
@@ -111,7 +121,7 @@ func chosenSeed(t *testing.T) uint64 {
 // Each input is followed by QUIT, which is not reached after a protocol error.
 func TestDifferential_ParsesLikeRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	servers := startServers(t)
+	servers := startServersOf(t, startPair(t))
 
 	for _, input := range []string{
 		"\r\n\n  \r\n", "*0\r\n", "*-1\r\n", "*-2\r\n", "*x\r\n", "*\r\n", "*+1\r\n$4\r\nPING\r\n", "*01\r\n$4\r\nPING\r\n", "*99999999999\r\n",
@@ -141,12 +151,18 @@ func TestDifferential_ParsesLikeRedis(t *testing.T) {
 // servers holds the addresses of the two implementations.
 type servers struct{ redis, proxy string }
 
-func startServers(t *testing.T) servers {
-	c := startPair(t)
+// startServers starts both, and requires that the test uses the path.
+func startServers(t *testing.T, p path) servers {
+	s := startServersOf(t, p.startPair(t))
+	p.require(t, s.proxy)
+	return s
+}
+
+func startServersOf(t *testing.T, c *cluster.Cluster) servers {
 	return servers{proxy: startProxy(t, c, "--map", "shop").Address, redis: startReferenceRedis(t)}
 }
 
-func dial(t *testing.T, address string) connection {
+func dial(t testing.TB, address string) connection {
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })

@@ -16,7 +16,7 @@ var laterFlags = map[string]string{
 // COMMAND must describe exactly what the proxy executes, with the arity, flags and key positions that Redis reports.
 func TestCommand_AgreesWithRedis(t *testing.T) {
 	requireReferenceRedis(t)
-	servers := startServers(t)
+	servers := startServersOf(t, startPair(t))
 
 	for _, version := range []string{"2", "3"} {
 		describe := func(address string) map[string]reply {

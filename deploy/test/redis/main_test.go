@@ -26,6 +26,12 @@ const (
 func TestMain(m *testing.M) {
 	testenv.Reset(seedVariable, programsVariable)
 	_ = os.Unsetenv("REDISCLI_AUTH")
+
+	var err error
+	if testNodeDir, err = os.MkdirTemp("", "node"); err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(testNodeDir)
 	m.Run()
 }
 
@@ -47,24 +53,25 @@ var buildOnce = sync.OnceValues(func() (cluster.Binaries, error) { return cluste
 // startCluster starts a monitor and a node, and waits until they serve.
 func startCluster(t *testing.T, secure bool) *cluster.Cluster {
 	t.Helper()
-	return startNodes(t, 1, secure)
+	return startWith(t, func(o *cluster.Options) { o.Nodes, o.Secure = 1, secure })
 }
 
 // startPair starts a cluster with two replicas, which the read cache needs. It has the map shop, because FLUSHALL would reject
 // the map default.
 func startPair(t *testing.T) *cluster.Cluster {
 	t.Helper()
-	c := startNodes(t, 2, false)
-	require.NoError(t, c.CreateMap(patientContext(t), "shop"))
-	return c
+	return inPrimary.startPair(t)
 }
 
-func startNodes(t *testing.T, nodes int, secure bool) *cluster.Cluster {
+// startWith starts a monitor and two nodes, unless configure changes that, and waits until they serve.
+func startWith(t testing.TB, configure func(*cluster.Options)) *cluster.Cluster {
 	t.Helper()
 	binaries, err := buildOnce()
 	require.NoError(t, err)
 
-	c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: nodes, Monitors: 1, Dir: t.TempDir(), Secure: secure})
+	o := cluster.Options{Binaries: binaries, Nodes: 2, Monitors: 1, Dir: t.TempDir()}
+	configure(&o)
+	c, err := cluster.Start(context.WithoutCancel(t.Context()), o) // Cleanups still read metrics.
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	require.NoError(t, c.WaitReady(patientContext(t)))
@@ -78,7 +85,15 @@ func startProxy(t *testing.T, c *cluster.Cluster, flags ...string) cluster.Proxy
 	return proxy
 }
 
-func patientContext(t *testing.T) context.Context {
+// startNamedProxy starts one of several proxies, and returns its address. In a secure cluster, each has its own login.
+func startNamedProxy(t testing.TB, c *cluster.Cluster, name string, flags ...string) string {
+	t.Helper()
+	proxy, err := c.StartProxy(patientContext(t), cluster.ProxyOptions{Name: name, Flags: flags})
+	require.NoError(t, err)
+	return proxy.Address
+}
+
+func patientContext(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
 	return ctx

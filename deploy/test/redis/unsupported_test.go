@@ -12,7 +12,7 @@ import (
 // exceptions are the commands that clients probe while they connect. A later command gets the ERR of Redis 7.2.
 func TestUnsupported_CoversRedisCommands(t *testing.T) {
 	requireReferenceRedis(t)
-	servers := startServers(t)
+	servers := startServersOf(t, startPair(t))
 	probes := []string{"asking", "cluster", "config", "readonly", "readwrite"}
 	supported := []string{"config", "config|get", "config|resetstat", "config|set"}
 

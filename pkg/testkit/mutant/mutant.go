@@ -146,6 +146,21 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	return r, nil
 }
 
+// Build compiles a main package with the mutant's edits, and returns the path of the binary, which is in dir.
+func (m Mutant) Build(ctx context.Context, dir, pkg string) (string, error) {
+	overlay, err := m.writeOverlay(dir)
+	if err != nil {
+		return "", err
+	}
+
+	binary := filepath.Join(dir, filepath.Base(pkg))
+	cmd := exec.CommandContext(ctx, "go", "build", "-overlay", overlay, "-buildvcs=false", "-ldflags=-w", "-o", binary, pkg)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build mutant %q: %w:\n%s", m.Rule, err, out)
+	}
+	return binary, nil
+}
+
 // writeOverlay writes the modified files to dir, along with a file for the go command's -overlay flag, and returns that
 // file's path.
 func (m Mutant) writeOverlay(dir string) (string, error) {
