@@ -28,7 +28,7 @@ const usage = `bench starts a cluster and benchmarks it:
   bench resync    resynchronizes an empty node under load and reports the impact on writers
   bench maps      creates many maps, kills a node, and reports when all its maps accept writes again
   bench sessions  fills a map with expiring keys, kills the primary, and reports memory and pauses
-  bench pair      latency of Redis commands on two machines with a delayed link, compared with one Redis
+  bench pair      latency or throughput of Redis commands on two machines with a delayed link, compared with one Redis
 
 Run bench SUBCOMMAND -help to list the flags.
 `

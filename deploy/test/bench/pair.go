@@ -36,7 +36,7 @@ type pairRow struct {
 	Ratio    float64 `json:"ratio"` // the sum of both, divided by that of Redis
 }
 
-// runPair times one Redis client on each of two machines. notIsolated is why this process has no namespaces, or nil.
+// runPair times Redis clients on two machines. notIsolated is why this process has no namespaces, or nil.
 func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated error) error {
 	var settings common
 	fs := newFlags("pair", stdout, &settings)
@@ -44,6 +44,7 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	roundTrip := fs.Duration("round-trip", time.Millisecond, "round trip between the machines, such as 250us")
 	duration := fs.Duration("duration", 20*time.Second, "total length of the measurements")
 	other := fs.String("other", "", "`directory` with the binaries of another build to compare")
+	throughput := fs.Bool("throughput", false, "measure the write throughput of 32 callers instead of the latency of one")
 	if err := settings.parse(fs, args); err != nil {
 		return err
 	}
@@ -72,6 +73,14 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	if err != nil {
 		return err
 	}
+	if *throughput {
+		rows, err := measureThroughput(ctx, machines.stores, *duration)
+		if err != nil {
+			return err
+		}
+		return throughputResult{RoundTripMS: measured.Seconds() * 1000, Rows: rows}.print(stdout, settings.format)
+	}
+
 	rows, err := measurePair(ctx, machines.stores, *duration)
 	if err != nil {
 		return err
@@ -81,13 +90,9 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 
 // measurePair runs all workloads, and compares each store with the first.
 func measurePair(ctx context.Context, stores []pairStore, duration time.Duration) (rows []pairRow, err error) {
-	var limiter string
-	for _, store := range stores {
-		for _, client := range store.clients {
-			if limiter, err = client.prepare(); err != nil {
-				return nil, fmt.Errorf("prepare %s: %w", store.name, err)
-			}
-		}
+	limiter, err := prepareStores(stores)
+	if err != nil {
+		return nil, err
 	}
 
 	for _, w := range []pairWorkload{
@@ -114,6 +119,18 @@ func measurePair(ctx context.Context, stores []pairStore, duration time.Duration
 		}
 	}
 	return rows, nil
+}
+
+// prepareStores calls [redisClient.prepare] on all clients.
+func prepareStores(stores []pairStore) (limiter string, err error) {
+	for _, store := range stores {
+		for _, client := range store.clients {
+			if limiter, err = client.prepare(); err != nil {
+				return "", fmt.Errorf("prepare %s: %w", store.name, err)
+			}
+		}
+	}
+	return limiter, nil
 }
 
 // prepare writes the keys that the workloads read, and returns the digest of limiterScript.

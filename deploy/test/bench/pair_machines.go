@@ -24,6 +24,7 @@ type redisClient func(args ...string) (string, error)
 type pairStore struct {
 	name    string
 	clients [2]redisClient
+	dial    func(ctx context.Context, machine int) (net.Conn, error) // opens a further connection
 }
 
 // machinePair is two network namespaces, A and B, which share this host's processors and disk.
@@ -146,10 +147,13 @@ func (m *machinePair) addStore(ctx context.Context, name string, addresses [2]st
 	defer cancel()
 
 	store := pairStore{name: name}
-	for i, host := range m.hosts {
-		conn, err := host.Dial(ctx, "tcp", addresses[i])
+	store.dial = func(ctx context.Context, machine int) (net.Conn, error) {
+		return m.hosts[machine].Dial(ctx, "tcp", addresses[machine])
+	}
+	for i := range m.hosts {
+		conn, err := store.dial(ctx, i)
 		for err != nil && wake.Sleep(ctx, retryInterval) == nil {
-			conn, err = host.Dial(ctx, "tcp", addresses[i])
+			conn, err = store.dial(ctx, i)
 		}
 		if err != nil {
 			return fmt.Errorf("connect to %s: %w", name, err)
