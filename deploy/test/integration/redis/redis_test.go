@@ -22,6 +22,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
 )
 
 const (
@@ -112,6 +113,8 @@ func TestRedis_OutlivesProxyWithReservation(t *testing.T) {
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Network.SetLANLatency()
+		time.Sleep(framework.LevelPropagationTime)
+		c.Admin.MustSend(http.MethodPatch, wire.PathConfig, `{"offers_disabled":true}`) // Only a proxy reserves keys.
 		proxies := c.Clients.StartProxies(nearProxy, farProxy)
 		survivors, doomed := newRedisLoad(t), newRedisLoad(t)
 		survivors.add(proxies[0].Redis(), []string{"INCR", "hot"})
