@@ -19,9 +19,8 @@ import (
 // All other writes to the map wait for a request, so it has small limits. A program that exceeds one alone is declined. One
 // that only exceeds what the earlier programs have left must wait for another request.
 const (
-	// maxProgramSteps is the budget of a program, about 5 ms. A request starts no program after maxRequestSteps.
-	maxProgramSteps = 5e6
-	maxRequestSteps = 5e6
+	// maxRequestSteps is the budget of all its programs together, about 5 ms.
+	maxRequestSteps = 5_000_000
 	// maxProgramBytes limits a program's keys and intermediate results, and maxWriteBytes the writes of a request.
 	maxProgramBytes = 1 << 20
 	maxWriteBytes   = 1 << 20
@@ -32,8 +31,8 @@ const (
 	decodeSteps = 30 // for each byte of an offer's size, which includes binding its calls
 	encodeSteps = 1  // for each byte of a write or a verdict
 
-	// stepsPerStoreStep converts them to the steps of a [store.Meter].
-	stepsPerStoreStep = 16
+	// stepsPerStoreStep converts them to the steps of a [store.Meter]. A request that uses most of its budget ends its batch.
+	stepsPerStoreStep = 12
 	// costlySteps is the work from which a program's time is reported. Any other may only have been descheduled.
 	costlySteps = 1e6
 )
@@ -49,6 +48,7 @@ type run struct {
 	hasReservations bool
 	peers           *presence.Peers // nil until a program needs them
 
+	hasRun       bool // a program, so the next gets only the remaining steps
 	steps        int64
 	writeBytes   int
 	verdictBytes int
@@ -143,9 +143,12 @@ func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *o
 	x := r.newExecution(p, header)
 	result := x.execute()
 	r.steps += x.Steps
+	r.hasRun = true
 
 	accesses := r.Undo[first:]
 	switch err := x.Err(); {
+	case errors.Is(err, executor.ErrTooMuchWork) && x.Limits.Steps < maxRequestSteps/2:
+		return offer.RequestFull // With more, it is declined, because on a busy proxy it might never be the first.
 	case errors.Is(err, executor.ErrTooMuchWork), errors.Is(err, scripting.ErrMemory):
 		return offer.OverBudget
 	case err != nil:

@@ -32,11 +32,16 @@ type execution struct {
 }
 
 func (r *run) newExecution(p *executor.Program, header *offer.Header) *execution {
+	steps := int64(maxRequestSteps)
+	if r.hasRun {
+		steps -= r.steps
+	}
+
 	x := &execution{run: r, program: p, header: header}
 	x.Execution = r.NewExecution(p, executor.Options{
 		Source:    x,
 		Now:       r.evaluator.clock.Next(r.reader.WallClock),
-		Limits:    executor.Limits{Steps: maxProgramSteps, Bytes: maxProgramBytes, Value: resp.LargeBytes},
+		Limits:    executor.Limits{Steps: steps, Bytes: maxProgramBytes, Value: resp.LargeBytes},
 		InPrimary: true,
 		OnReturn:  x.finishCall,
 	})
