@@ -116,8 +116,9 @@ func (s offerSimulation) delayRequests() {
 func (s offerSimulation) declineRetries() {
 	s.proxies[0].loseResponses(func() {
 		s.proxies[1].loseResponses(func() {
+			s.sleepBriefly()
 			s.disableOffers(true)
-			s.sleep(20 * offerRoundTrip)
+			time.Sleep(300 * time.Millisecond) // The primary learns of the setting.
 		})
 	})
 	s.sleep(30 * offerRoundTrip)
