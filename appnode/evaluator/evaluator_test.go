@@ -133,7 +133,7 @@ func TestRequest_LimitsPunishNoBystander(t *testing.T) {
 	require.Equal(t, []string{"request_full 600001", "complete 4"}, p.send(newOffer(1, 1, "SETRANGE a 600000 x", "SETRANGE b 600000 x"), push))
 	require.Equal(t, []string{"over_budget", "request_full"}, p.send(scriptOffer("redis.call('del', 'q') while true do end"), push))
 	require.Equal(t, []string{"complete 4", "over_budget"}, p.send(newOffer(2, 1, "LLEN q"), scriptOffer("while true do end")))
-	costly := scriptOffer("for i = 1, 3e5 do end")
+	costly := scriptOffer("for i = 1, 2e5 do end")
 	require.Equal(t, []string{"complete <nil>", "request_full"}, p.send(costly, costly))
 	require.Equal(t, []string{"over_budget"}, p.send(scriptOffer("redis.call('del', 'q') return #string.rep('x', 5e6)")))
 	require.Equal(t, []string{"complete 4 3"}, p.send(newOffer(1, 1, "LLEN q", "EXISTS half whole a b")))

@@ -65,6 +65,11 @@ func (p *pipeline) collectOffers() (mayContinue bool) {
 	}
 
 	ok := p.cluster.SettleOffers()
+	if p.mustPutBackTogether() {
+		p.recallOutages(since)
+		return false
+	}
+
 	p.deliverOffered(since)
 	if !ok {
 		p.recallOutages(since)
@@ -73,6 +78,14 @@ func (p *pipeline) collectOffers() (mayContinue bool) {
 
 	since, hasOffers = p.cluster.OldestOffer()
 	return !hasOffers || time.Since(since) < maxOfferDelay
+}
+
+// mustPutBackTogether reports whether the client has left with a finished pop, and with offers in flight that may pop too.
+// Putting the earlier elements back first would reverse their order.
+func (p *pipeline) mustPutBackTogether() bool {
+	_, hasOffers := p.cluster.OldestOffer()
+	hasPopped := func(program *engine.Program) bool { return program.PutBack != nil }
+	return hasOffers && slices.ContainsFunc(p.programs[:p.offered], hasPopped) && p.in.HasLeft()
 }
 
 // awaitOffers waits for the outcome of all offers, and delivers their replies even if the client has left, because a pop
