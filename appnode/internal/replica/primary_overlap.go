@@ -23,6 +23,7 @@ import (
 //     commits without waiting for it.
 //   - The primary does not quiesce while a batch is open, and a lookahead stops when a switchover is pending.
 //   - The requests of the open batch time out like those of a written one, because the batch may still commit.
+//   - An expiry record that has waited for a slow fsync is followed by a current one, which corrects the standbys' clocks.
 //   - A lookahead runs within the writer's busy period, so the monitors also replace a primary that is stuck in one.
 //
 // The writer starts a lookahead only if requests arrived during its previous fsync, so a lone client never pays for one.

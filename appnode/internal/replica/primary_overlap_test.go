@@ -281,3 +281,25 @@ func TestOverlap_FailedSyncDiscardsOpenBatch(t *testing.T) {
 		require.Empty(t, b.appliedValue("open"))
 	})
 }
+
+// clockLag returns how far the expiry clock of standby is behind that of primary.
+func clockLag(primary, standby *member) time.Duration {
+	return primary.replica.clock.now().Sub(standby.replica.clock.now())
+}
+
+// A standby sets its clock from each expiry record, including one that has waited in the open batch for a stalled fsync.
+// If it kept that clock, all keys would expire late by the length of the stall after a failover.
+func TestOverlap_CorrectsClockAfterStall(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		_, release := stallOverlappedSync(a, nil)
+		open := a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "token", Value: "v", TTL: 6 * time.Second}}})
+		require.Equal(t, 1, a.openWrites())
+
+		time.Sleep(4 * time.Second)
+		release()
+		require.NoError(t, (<-open).err)
+		time.Sleep(10 * time.Millisecond)
+		require.Less(t, clockLag(a, b), maxOpenTime)
+		f.requireSameState(a, b)
+	})
+}
