@@ -303,3 +303,19 @@ func TestOverlap_CorrectsClockAfterStall(t *testing.T) {
 		f.requireSameState(a, b)
 	})
 }
+
+// Other maps get back the memory that a discarded batch had claimed.
+func TestOverlap_RollbackReleasesMemory(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		syncing, release := stallOverlappedSync(a, nil)
+		open := a.sendAsync(put("large", strings.Repeat("v", maxBatchBytes/2)))
+		require.Equal(t, 1, a.openWrites())
+
+		a.disk.FailAlways("journal segment write", syscall.ENOSPC)
+		release()
+		require.NoError(t, (<-syncing).err)
+		require.Equal(t, problem.DiskFull, (<-open).code())
+		synctest.Wait()
+		require.Equal(t, a.state().Footprint(), a.replica.opts.Shared.Memory().Used)
+	})
+}
