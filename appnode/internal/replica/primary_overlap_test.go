@@ -16,6 +16,8 @@ import (
 	"understudy.example/appnode/evaluator"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/offer"
+	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/testkit/memnet"
 )
 
@@ -317,5 +319,50 @@ func TestOverlap_RollbackReleasesMemory(t *testing.T) {
 		require.Equal(t, problem.DiskFull, (<-open).code())
 		synctest.Wait()
 		require.Equal(t, a.state().Footprint(), a.replica.opts.Shared.Memory().Used)
+	})
+}
+
+// incr returns a request with one offer that increments the key n, and is chained unless it is its connection's first.
+func incr(serial uint64) *kv.Txn {
+	o := offer.Offer{
+		Header:   offer.Header{Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1},
+		Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"incr", "n"}}}}},
+	}
+	return withID(kv.ID{Key: fmt.Sprint("incr", serial)}, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}})
+}
+
+func requireVerdict(t *testing.T, want offer.Reason, done <-chan outcome) {
+	t.Helper()
+	out := <-done
+	require.NoError(t, out.err)
+	verdict, err := offer.DecodeVerdict(out.Op(0).Verdict, 1)
+	require.NoError(t, err)
+	require.Equal(t, want, verdict.Reason)
+}
+
+// A chain continues through the open batch, where a retry is a duplicate. It ends if that batch is discarded.
+func TestOverlap_RunsChainedOffers(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		_, release := stallOverlappedSync(a, nil)
+		pending := []<-chan outcome{a.sendAsync(incr(1)), a.sendAsync(incr(2)), a.sendAsync(incr(2))}
+		require.Equal(t, 3, a.openWrites())
+		release()
+		for _, done := range pending {
+			requireVerdict(t, offer.Complete, done)
+		}
+		require.Equal(t, "2", a.appliedValue("n"))
+
+		syncing, release := stallOverlappedSync(a, nil)
+		discarded := a.sendAsync(incr(3))
+		require.Equal(t, 1, a.openWrites())
+		a.replica.primary.space.dataDirLost.Store(true)
+		release()
+		require.NoError(t, (<-syncing).err)
+		require.Equal(t, problem.NoPrimary, (<-discarded).code())
+
+		a.replica.primary.space.dataDirLost.Store(false)
+		requireVerdict(t, offer.BrokenChain, a.sendAsync(incr(4)))
+		f.requireSameState(a, b)
+		require.Equal(t, "2", b.appliedValue("n"))
 	})
 }
