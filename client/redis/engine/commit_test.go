@@ -19,9 +19,10 @@ import (
 var errOutcomeUnknown = problem.Errorf(problem.OutcomeUnknown, "no response")
 
 func TestCommit_IsNotRepeatedIfOutcomeIsUnknown(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+		var isApplied atomic.Bool
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if !t.Writes() || f.Commits.Load() > 1 {
+			if !t.Writes() || isApplied.Swap(true) {
 				return nil
 			}
 			f.Write(t.Then...)

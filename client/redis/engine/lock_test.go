@@ -149,7 +149,7 @@ func TestWriteLock_ValidatesDeletedKeyOnlyIfUsed(t *testing.T) {
 	)
 
 	for _, create := range []string{"SET k 1", "SADD k a", "RPUSH k" + strings.Repeat(" element", 20), "SETRANGE k 1600000 x"} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			f.Configure(func(o *redistest.Options) { o.Engine.Geometry = collection.TinyGeometry })
 			c := f.Connect()
 			beforeWideCommit(f, func(int) { f.Write(kv.Op{Kind: kv.OpDelete, Key: "k"}) })

@@ -33,6 +33,9 @@ type prefixIndex struct {
 	root   prefixNode
 	leaves []*prefixNode
 
+	expiries    map[string]keyExpiry // see [execution.prefetchedExpiry]
+	expiryReads int                  // how often the program has needed another
+
 	limit                int64 // of the sum of the next two
 	keyBytes, valueBytes int64
 	hasOverflowed        bool // the program has needed a key for which there was no space
@@ -55,7 +58,7 @@ type indexEntry struct {
 }
 
 func newPrefixIndex(limit int64) *prefixIndex {
-	return &prefixIndex{root: prefixNode{children: map[byte]*prefixNode{}}, limit: limit}
+	return &prefixIndex{root: prefixNode{children: map[byte]*prefixNode{}}, limit: limit, expiries: map[string]keyExpiry{}}
 }
 
 // Keys get a quarter of the memory, so that values, which are only a cache, cannot displace them.
@@ -125,10 +128,11 @@ func (p *prefixIndex) readLeaf(x *execution, n *prefixNode, withValues bool) (ok
 	}
 }
 
+func compareEntry(e indexEntry, key string) int { return strings.Compare(e.key, key) }
+
 // find returns the entry of a key, or nil.
 func (n *prefixNode) find(key string) *indexEntry {
-	compare := func(e indexEntry, key string) int { return strings.Compare(e.key, key) }
-	i, found := slices.BinarySearchFunc(n.entries, key, compare)
+	i, found := slices.BinarySearchFunc(n.entries, key, compareEntry)
 	if !found {
 		return nil
 	}
@@ -177,6 +181,68 @@ func (p *prefixIndex) setDeleted(entry *indexEntry, isDeleted bool) {
 func (p *prefixIndex) isDeleted(key string) bool {
 	entry := p.deepest(key).find(key)
 	return entry != nil && entry.isDeleted
+}
+
+// keyExpiry is a key's deadline, and the TTL in milliseconds that it had when that was read.
+type keyExpiry struct {
+	ttl      int64
+	deadline kv.Instant
+}
+
+// prefetchedExpiry returns the expiry of a key in a wide program's index, and reports whether it could. The history has no
+// deadlines, so a script that checks the TTL of every listed key would hold the lock for a round trip each. Once it has
+// asked for a few, each read therefore includes the keys that follow.
+func (x *execution) prefetchedExpiry(key string) (_ keyExpiry, ok bool) {
+	p := x.round.index
+	if p == nil {
+		return keyExpiry{}, false
+	}
+	if known, ok := p.expiries[key]; ok {
+		return known, true
+	}
+
+	p.expiryReads++
+	if p.expiryReads > readsBeforeTrial && p.hasSpaceForKeys() && x.prefetched < x.Limits.Bytes {
+		x.readExpiries(p.expiringFrom(key))
+	}
+	known, ok := p.expiries[key]
+	return known, ok
+}
+
+// expiringFrom returns the reads for the next keys of a leaf whose expiry is unknown, beginning with key.
+func (p *prefixIndex) expiringFrom(key string) (reads []keyRead) {
+	entries := p.deepest(key).entries
+	first, _ := slices.BinarySearchFunc(entries, key, compareEntry)
+	for _, e := range entries[first:min(len(entries), first+prefetchKeys)] {
+		if _, isKnown := p.expiries[e.key]; e.expires && !e.isDeleted && !isKnown {
+			reads = append(reads, keyRead{key: e.key})
+		}
+	}
+	return reads
+}
+
+// readExpiries adds to the index. As in [execution.prefetch], a rejection only ends the prefetching.
+func (x *execution) readExpiries(reads []keyRead) {
+	if len(reads) == 0 { // The index does not cover the key.
+		return
+	}
+
+	p, s := x.round.index, &x.round.snapshot
+	x.readLate(func() error {
+		res, err := s.read(reads)
+		if err != nil {
+			x.prefetched = x.Limits.Bytes
+			return s.err
+		}
+
+		x.prefetched += res.Size()
+		for i, r := range reads {
+			expiry := res.Op(i).Expiry
+			p.expiries[r.key] = keyExpiry{max(1, expiry.Remaining().Milliseconds()), expiry.Deadline}
+			p.keyBytes += indexEntryBytes
+		}
+		return nil
+	})
 }
 
 // readSnapshotPage reads the first page of a range at the snapshot's revision. It returns nil if that fails x.

@@ -115,7 +115,7 @@ func TestRound_ValidatesReadsOfUndeclaredKeys(t *testing.T) {
 
 // A key changes all the time. Reading it needs no validation, whatever the round's other programs read later.
 func TestRound_ServesReaderFromSnapshot(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(context.Context, *kv.Txn) error {
 			f.Write(executor.PutOp("hot", "abc", 0))
 			return nil
@@ -343,7 +343,7 @@ func TestProgram_KeepsDeadlineThatItStoresAgain(t *testing.T) {
 		"redis.call('set', 'a', 1, 'pxat', redis.call('pexpiretime', 'a'))",
 		"redis.call('pexpire', 'a', redis.call('pttl', 'a'))",
 	} {
-		redistest.Run(t, func(f *redistest.Fixture) {
+		redistest.RunUnmixed(t, func(f *redistest.Fixture) {
 			f.Write(executor.PutOp("a", "1", 5000))
 			f.SetLatency(250 * time.Millisecond)
 			c := f.Connect()

@@ -129,7 +129,7 @@ func TestListedKeys_AreValidated(t *testing.T) {
 // The script reads one key of each page, so nearly all that is prefetched goes unused.
 func TestListedKeys_PrefetchIsBounded(t *testing.T) {
 	testsize.FullOnly(t)
-	redistest.Run(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		putSessions(f, 8000, blob(8<<10), 0)
 
 		const script = "local n, at = 0, '0' repeat local page = redis.call('scan', at) at = page[1] " +

@@ -59,15 +59,10 @@ type Proxy struct {
 	log        strings.Builder
 }
 
-// Run runs test in virtual time, once for each [Path].
+// Run runs test in virtual time, once in the proxy and once with offers. The full suite mixes the two paths instead.
 func Run(t *testing.T, test func(f *Fixture)) {
 	t.Helper()
-	paths := []Path{InProxy, InPrimary}
-	if testsize.Full() {
-		paths = append(paths, Mixed)
-	}
-
-	for _, path := range paths {
+	for _, path := range []Path{InProxy, testsize.Choose(InPrimary, Mixed)} {
 		t.Run(string(path), func(t *testing.T) { RunOn(t, path, test) })
 	}
 }
