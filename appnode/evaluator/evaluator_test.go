@@ -76,7 +76,7 @@ func (p *primary) send(offers ...offer.Offer) (verdicts []string) {
 	require.NoError(p, err)
 
 	for i, o := range offers {
-		verdict, err := offer.DecodeVerdict(res.Op(i).Verdict, len(o.Programs))
+		verdict, err := offer.DecodeVerdict(res.Verdict(i), len(o.Programs))
 		require.NoError(p, err)
 
 		text := verdict.Reason.String()

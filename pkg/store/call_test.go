@@ -47,7 +47,7 @@ func callTxn(serial uint64, isFirstAttempt bool) *kv.Txn {
 func TestCall_RetryGetsSameVerdictFromAnyReplica(t *testing.T) {
 	verdict := strings.Repeat("v", 256<<10)
 	p, call := newCallPair(t, returning(verdict, put("k", "1"), del("other")))
-	want := kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Verdict: verdict}}}
+	want := kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Verdict: &verdict}}}
 	require.Equal(t, want, p.execute(callTxn(1, true)).Outcome)
 	require.Equal(t, encode(t, p.primary.ReadView()), encode(t, p.standby.ReadView()))
 	require.True(t, p.standby.usesLevel4, "an older release must not read the snapshot")
@@ -76,7 +76,7 @@ func TestCall_HasRecordUnlessItIsFirstAttemptWithoutEffect(t *testing.T) {
 
 		p, call := newCallPair(t, func(*Reader) CallResult { return result })
 		eval := p.execute(callTxn(1, test.isFirstAttempt))
-		require.Equal(t, "v", eval.Outcome.Op(0).Verdict)
+		require.Equal(t, "v", eval.Outcome.Verdict(0))
 		require.Equal(t, []bool{test.want, test.want, test.want}, []bool{eval.Recorded, eval.Wrote(), call.records == 1}, "%+v", test)
 	}
 }
@@ -106,7 +106,7 @@ func TestCall_AppliesNothingIfWritesAreRejected(t *testing.T) {
 		before := p.primary.Revision()
 		eval := p.execute(callTxn(1, false))
 		require.NoError(t, eval.Err, name)
-		require.Equal(t, "rejected", eval.Outcome.Op(0).Verdict, name)
+		require.Equal(t, "rejected", eval.Outcome.Verdict(0), name)
 		require.Equal(t, before, p.standby.Revision(), name)
 	}
 }
@@ -119,12 +119,12 @@ func TestCall_RunsAgainOnceAllDueKeysAreDeleted(t *testing.T) {
 	p.fill("a", 2, time.Second)
 	p.fill("b", 3, time.Second)
 	eval := p.execute(callTxn(1, true))
-	require.Equal(t, "true 3", eval.Outcome.Op(0).Verdict)
+	require.Equal(t, "true 3", eval.Outcome.Verdict(0))
 
 	p.sleep(2 * time.Second)
 	p.expiryRecords, call.runs = 0, 0
 	eval = p.execute(callTxn(2, true))
-	require.Equal(t, "false 0", eval.Outcome.Op(0).Verdict)
+	require.Equal(t, "false 0", eval.Outcome.Verdict(0))
 	require.Equal(t, []int{1, 2, 2}, []int{p.expiryRecords, call.runs, p.standby.Len()}, "the unread key remains")
 }
 

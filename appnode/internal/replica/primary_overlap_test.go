@@ -335,7 +335,7 @@ func requireVerdict(t *testing.T, want offer.Reason, done <-chan outcome) {
 	t.Helper()
 	out := <-done
 	require.NoError(t, out.err)
-	verdict, err := offer.DecodeVerdict(out.Op(0).Verdict, 1)
+	verdict, err := offer.DecodeVerdict(out.Verdict(0), 1)
 	require.NoError(t, err)
 	require.Equal(t, want, verdict.Reason)
 }

@@ -252,7 +252,7 @@ func (c *Conn) settle(f *flight) (isComplete bool, _ error) {
 		return false, c.settleError(f, f.err)
 	}
 
-	verdict, err := offer.DecodeVerdict(f.res.Op(0).Verdict, len(f.programs))
+	verdict, err := offer.DecodeVerdict(f.res.Verdict(0), len(f.programs))
 	if err != nil {
 		c.engine.options.Log.Error().Err(err).Msg("failed to decode the replies to Redis commands")
 		return false, c.settleError(f, errRepliesLost)

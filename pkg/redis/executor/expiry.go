@@ -15,8 +15,10 @@ type Expiry struct {
 // Put returns a put of a key with this expiry.
 func (e Expiry) Put(key, value string) kv.Op {
 	op := PutOp(key, value, e.TTL)
-	op.ExpiresAt = e.UnixMilli
 	op.Deadline = e.Deadline
+	if e.UnixMilli != 0 {
+		op.Deadline, op.UnixDeadline = min(kv.Instant(e.UnixMilli), kv.MaxInstant), true
+	}
 	return op
 }
 

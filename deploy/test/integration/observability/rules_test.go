@@ -248,6 +248,9 @@ var constantMetrics = []string{
 	// TestRedis_MetricsCountOversizedEvictions checks this.
 	"understudy_proxy_redis_oversized_evictions_total",
 
+	// Only a bug changes this. TestRequest_SurvivesPanic plants one.
+	"understudy_offer_panics_total",
+
 	// TestReadCache_SeesEveryChange checks this.
 	"understudy_proxy_redis_cache_reads_total",
 }

@@ -288,7 +288,7 @@ func startChain(c offerCluster) (next func() (offer.Reason, error)) {
 			return 0, err
 		}
 
-		verdict, err := offer.DecodeVerdict(res.Op(0).Verdict, 1)
+		verdict, err := offer.DecodeVerdict(res.Verdict(0), 1)
 		require.NoError(c.T, err)
 		return verdict.Reason, nil
 	}

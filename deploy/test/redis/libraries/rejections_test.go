@@ -32,7 +32,7 @@ var healthyRejections = []rejection{
 	{command: "dump", code: "UNSUPPORTED", php: `multi()->dump("a")`},
 	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('dump', 'a')")`},
 	{command: "get", code: "LIMIT", php: `get("")`, args: []string{""}},
-	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 33 << 20))`},
+	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 65 << 20))`},
 	{command: "get", code: "NOPERM", php: `get("understudy-redis/a")`, args: []string{"understudy-redis/a"}},
 	{command: "flushall", code: "NOPERM", php: `flushAll()`},
 	{command: "config", code: "ERR", php: `rawCommand("config", "set", "maxmemory", "1")`, phpResult: "false"},
