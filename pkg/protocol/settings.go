@@ -141,8 +141,10 @@ func (s Settings) List() []Setting {
 		{"heartbeat-expiry", s.HeartbeatExpiry.String(), "time without a heartbeat before a node is suspected"},
 		{"retries", strconv.Itoa(s.Retries), "failed probes before a suspected node is declared down"},
 		{"retry-interval", s.RetryInterval.String(), "interval between probes"},
-		{"offers-disabled", strconv.FormatBool(s.OffersDisabled),
-			"whether Redis commands run only in proxies, never in the primary"},
+		{
+			"offers-disabled", strconv.FormatBool(s.OffersDisabled),
+			"whether Redis commands run only in proxies, never in the primary",
+		},
 		{"paused", strconv.FormatBool(s.Paused), "whether automatic failover is paused"},
 	}
 }

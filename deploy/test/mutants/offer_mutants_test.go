@@ -26,8 +26,10 @@ func TestOfferMutants(t *testing.T) {
 		mutant.One("a call without a record advances no chain", call, "if isRead() {", "if isRead() { if next.Call != nil { next.Call.OnRecord() }"))
 	caughtBy(t, tests, "TestOffers_ChainsEndWithEpoch", mutant.Mutant{Rule: "a new epoch ends all chains", Edits: []mutant.Edit{
 		{File: primary, Old: "type primary struct {", New: "type primary struct {\nkept *evaluator.Evaluator"},
-		{File: "appnode/internal/replica/offers.go", Old: "return e.evaluator.Bind(w.offers)",
-			New: "if e.kept == nil { e.kept = e.evaluator }\nreturn e.kept.Bind(w.offers)"},
+		{
+			File: "appnode/internal/replica/offers.go", Old: "return e.evaluator.Bind(w.offers)",
+			New: "if e.kept == nil { e.kept = e.evaluator }\nreturn e.kept.Bind(w.offers)",
+		},
 	}})
 	caughtBy(t, tests, "TestOffers_DelayedAttemptHasNoEffect",
 		mutant.One("a retry is not a first attempt", "pkg/transport/routing/retry.go", "r.txn.IsFirstAttempt = false", ""))

@@ -36,8 +36,13 @@ var sampleResults = []Result{
 	{
 		Result: executor.Result{
 			Reply: []resp.Reply{
-				nil, resp.NullArray{}, int64(-1), resp.Double(math.Inf(-1)), "job", resp.ReplyOK, resp.Errorf("no"), resp.BigNumber("1"),
-				resp.Verbatim{Format: "txt", Text: "t"}, resp.MapReply{"k", "v"}, resp.SetReply{"a"}, resp.PairsReply{"a", "b"},
+				nil,
+				resp.NullArray{},
+				int64(-1), resp.Double(math.Inf(-1)), "job", resp.ReplyOK, resp.Errorf("no"), resp.BigNumber("1"),
+				resp.Verbatim{Format: "txt", Text: "t"},
+				resp.MapReply{"k", "v"},
+				resp.SetReply{"a"},
+				resp.PairsReply{"a", "b"},
 				resp.NestedMapReply{"k", int64(1)},
 			},
 			Lookups: executor.Lookups{Hits: 1, Misses: 2},
