@@ -428,12 +428,14 @@ func reservations(f *redistest.Fixture) int {
 // A program has one conflict before an outage, and one after it.
 func TestOutage_DoesNotCountAsContention(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		commits := 0
+		var commits atomic.Int64 // Renewals of the reservation arrive during the outage.
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if t.Writes() && commits < 2 {
-				time.Sleep(time.Duration(commits) * 15 * time.Second)
-				commits++
-				f.Write(executor.PutOp("a", strconv.Itoa(commits), 0))
+			if !t.Writes() {
+				return nil
+			}
+			if commit := commits.Add(1); commit <= 2 {
+				time.Sleep(time.Duration(commit-1) * 15 * time.Second)
+				f.Write(executor.PutOp("a", strconv.FormatInt(commit, 10), 0))
 			}
 			return nil
 		})
