@@ -275,3 +275,20 @@ func TestPop_IsPutBackBehindOneThatNeverFits(t *testing.T) {
 		require.Equal(f.T, "1; 0", c.Do("LLEN small", "SCARD large"))
 	})
 }
+
+func TestBlocking_StopsWatchingQueueWithBacklog(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Do("BLPOP q 0.01")
+		for pushes := 1; pushes <= engine.MaxUnawaitedChanges+1; pushes++ {
+			c.Do("RPUSH q job")
+			time.Sleep(10 * time.Millisecond)
+			require.Equal(f.T, pushes <= engine.MaxUnawaitedChanges, f.Engine.WatchedKeys() == 1, pushes)
+		}
+
+		c.Do("DEL q")
+		worker := startBlocked(f.Proxy, "BLPOP q 0")
+		c.Do("RPUSH q last")
+		require.Equal(f.T, `["q" "last"]`, worker.Read())
+	})
+}

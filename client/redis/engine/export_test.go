@@ -10,28 +10,29 @@ import (
 // The tests that use package redistest are external, because it imports this package.
 
 const (
-	MaxUndeclaredKeys  = maxUndeclaredKeys
-	LockTTL            = lockTTL
-	MaxLockTime        = maxLockTime
-	LockPenalty        = lockPenalty
-	WatchLingerTime    = watchLingerTime
-	MaxDeliveryTime    = maxDeliveryTime
-	MaxRoundWrites     = maxRoundWrites
-	MaxRequestKeys     = maxRequestKeys
-	MaxRanges          = maxRanges
-	MaxMergedOps       = maxMergedOps
-	MaxMergedReadTime  = maxMergedReadTime
-	MaxMergedReadBytes = maxMergedReadBytes
-	MergePause         = mergePause
-	RetryDelay         = retryDelay
-	ReservationTTL     = reservationTTL
-	SweepInterval      = sweepInterval
-	MinSweepPause      = minSweepPause
-	CostlyScriptPause  = costlyScriptPause
-	MaxOfferWait       = maxOfferWait
-	FullMapTime        = fullMapTime
-	MaxNotedPolls      = maxNotedPolls
-	DefaultMaxSteps    = defaultMaxSteps
+	MaxUndeclaredKeys   = maxUndeclaredKeys
+	LockTTL             = lockTTL
+	MaxLockTime         = maxLockTime
+	LockPenalty         = lockPenalty
+	WatchLingerTime     = watchLingerTime
+	MaxDeliveryTime     = maxDeliveryTime
+	MaxRoundWrites      = maxRoundWrites
+	MaxRequestKeys      = maxRequestKeys
+	MaxRanges           = maxRanges
+	MaxMergedOps        = maxMergedOps
+	MaxMergedReadTime   = maxMergedReadTime
+	MaxMergedReadBytes  = maxMergedReadBytes
+	MergePause          = mergePause
+	RetryDelay          = retryDelay
+	ReservationTTL      = reservationTTL
+	SweepInterval       = sweepInterval
+	MinSweepPause       = minSweepPause
+	CostlyScriptPause   = costlyScriptPause
+	MaxUnawaitedChanges = maxUnawaitedChanges
+	MaxOfferWait        = maxOfferWait
+	FullMapTime         = fullMapTime
+	MaxNotedPolls       = maxNotedPolls
+	DefaultMaxSteps     = defaultMaxSteps
 )
 
 // IncrementSteps is the work of "INCR a" on a missing key.
