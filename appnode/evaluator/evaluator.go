@@ -105,11 +105,15 @@ func (host) Topics(presence.Kind) []string                { return nil }
 
 // Request is a transaction of offers, with the scripts that it carries.
 type Request struct {
-	txn      *kv.Txn
-	scripts  []scripting.Handle
-	links    []link // of its valid offers
-	panicked string // the cause, if compiling has panicked
+	txn       *kv.Txn
+	scripts   []scripting.Handle
+	links     []link // of its valid offers
+	wasCostly atomic.Bool
+	panicked  string // the cause, if compiling has panicked
 }
+
+// WasCostly reports whether one of r's programs has used a large part of the budget. r may be nil.
+func (r *Request) WasCostly() bool { return r != nil && r.wasCostly.Load() }
 
 // link is the place of an offer in its connection's chain.
 type link struct{ connection, serial uint64 }
@@ -213,7 +217,9 @@ func (c *call) Run(reader *store.Reader) (result store.CallResult) {
 		panic(c.request.panicked)
 	}
 	c.latest = newRun(c.Evaluator, reader, c.request.scripts)
-	return c.latest.evaluate(c.request.txn.Then)
+	result = c.latest.evaluate(c.request.txn.Then)
+	c.request.wasCostly.Store(c.latest.longestProgram >= maxRequestSteps/2)
+	return result
 }
 
 // Reject implements [store.Call].

@@ -28,6 +28,7 @@ type primary struct {
 	node      *Node
 	evaluator *Evaluator
 	panics    int
+	latest    *Request
 }
 
 func newPrimary(t testing.TB) *primary {
@@ -41,6 +42,7 @@ func newPrimary(t testing.TB) *primary {
 	p.Bind = func(txn *kv.Txn) store.Call {
 		request, err := p.node.Prepare(txn, func() error { return nil })
 		require.NoError(t, err)
+		p.latest = request
 		return p.evaluator.Bind(request)
 	}
 	return p
@@ -208,4 +210,13 @@ func TestRequest_PrecedesLaterOffersOfItsConnections(t *testing.T) {
 	for _, other := range []*Request{prepare(1, 1), prepare(2, 3), nil} {
 		require.False(t, prepare(1, 2).Precedes(other))
 	}
+}
+
+func TestRequest_IsCostlyOnlyForOneLongProgram(t *testing.T) {
+	p, short := newPrimary(t), scriptOffer("for i = 1, 5e4 do end")
+	p.send(short, short, short, short)
+	require.False(t, p.latest.WasCostly())
+
+	p.send(scriptOffer("for i = 1, 2e5 do end"))
+	require.True(t, p.latest.WasCostly())
 }

@@ -48,10 +48,10 @@ type run struct {
 	hasReservations bool
 	peers           *presence.Peers // nil until a program needs them
 
-	hasRun       bool // a program, so the next gets only the remaining steps
-	steps        int64
-	writeBytes   int
-	verdictBytes int
+	longestProgram int64 // in steps; 0 until one has run
+	steps          int64
+	writeBytes     int
+	verdictBytes   int
 
 	completed      map[uint64]uint64 // like [Evaluator.chains]
 	continuesChain bool
@@ -143,7 +143,7 @@ func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *o
 	x := r.newExecution(p, header)
 	result := x.execute()
 	r.steps += x.Steps
-	r.hasRun = true
+	r.longestProgram = max(r.longestProgram, x.Steps)
 
 	accesses := r.Undo[first:]
 	switch err := x.Err(); {

@@ -33,7 +33,7 @@ type execution struct {
 
 func (r *run) newExecution(p *executor.Program, header *offer.Header) *execution {
 	steps := int64(maxRequestSteps)
-	if r.hasRun {
+	if r.longestProgram > 0 { // Only the first program gets the whole budget.
 		steps -= r.steps
 	}
 

@@ -1,6 +1,13 @@
 package replica
 
-import "understudy.example/pkg/store"
+import (
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/quota"
+)
 
 // This file connects the writer to package evaluator, which runs the Redis programs that proxies offer.
 //
@@ -43,4 +50,34 @@ func (e *primaryEpoch) bindOffers(w *write, bar offerBar) store.Call {
 		e.evaluator = e.opts.Shared.offers.NewEvaluator(e.opts.Log, e.opts.Metrics.offerPanics.Inc)
 	}
 	return e.evaluator.Bind(w.offers)
+}
+
+const (
+	// costlyCallerTime is how long a caller's offers need the slot for expensive writes after one of its programs was costly.
+	costlyCallerTime = time.Second
+	maxCostlyCallers = 256
+)
+
+// costlyCallers remembers whose programs have recently been costly. Taking turns in the queue is not enough for them: on a
+// single CPU, another caller's write would also wait for a program each time that it needs the network. It is safe for
+// concurrent use.
+type costlyCallers struct {
+	until *lru.Cache[quota.Caller, time.Time]
+}
+
+func newCostlyCallers() costlyCallers {
+	until, _ := lru.New[quota.Caller, time.Time](maxCostlyCallers) // It fails only for an invalid size.
+	return costlyCallers{until}
+}
+
+// note must be called once w has its result.
+func (c costlyCallers) note(w *write) {
+	if w.offers.WasCostly() {
+		c.until.Add(w.caller, time.Now().Add(costlyCallerTime))
+	}
+}
+
+func (c costlyCallers) contains(caller quota.Caller) bool {
+	until, ok := c.until.Peek(caller)
+	return ok && time.Now().Before(until)
 }
