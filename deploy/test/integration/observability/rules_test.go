@@ -248,6 +248,9 @@ var constantMetrics = []string{
 	// TestRedis_MetricsCountOversizedEvictions checks this.
 	"understudy_proxy_redis_oversized_evictions_total",
 
+	// This cluster's clients offer no commands. The differential tests of Redis check that the proxy counts verdicts.
+	"understudy_proxy_redis_offers_total", "understudy_offers_barred_total",
+
 	// Only a bug changes this. TestRequest_SurvivesPanic plants one.
 	"understudy_offer_panics_total",
 
