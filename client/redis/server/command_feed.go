@@ -34,21 +34,25 @@ type commandFeed struct {
 
 // MONITOR
 func (c *conn) monitor([]string) resp.Reply {
-	c.pipeline.respond(resp.ReplyOK)
-	c.out.send() // The reply must precede the first line.
-
-	if !c.session.isMonitoring {
-		c.session.isMonitoring = true
-		c.server.feed.add(c.out)
+	if c.session.isMonitoring {
+		return resp.ReplyOK
 	}
+
+	c.session.isMonitoring = true
+	c.server.feed.add(c.out, func() {
+		c.pipeline.respond(resp.ReplyOK)
+		c.out.send()
+	})
 	return responded{}
 }
 
-func (f *commandFeed) add(out *output) {
+// add calls confirm before the first line, and shows every command that arrives after it has.
+func (f *commandFeed) add(out *output, confirm func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.outputs = append(f.outputs, out)
 	f.isActive.Store(true)
+	confirm()
 }
 
 func (f *commandFeed) remove(out *output) {

@@ -135,6 +135,8 @@ func (p path) require(t *testing.T, proxy string) {
 		case t.Failed() || t.Skipped():
 		case p == inProxy:
 			require.Zero(t, ran, "offers are disabled")
+		case p == mixed && ran+rejected < ranBefore+rejectedBefore+32: // So few can all take one path by chance.
+			require.Greater(t, ran+rejected, ranBefore+rejectedBefore, "the primary got no offer")
 		case p == mixed:
 			require.Greater(t, rejected, rejectedBefore, "the primary rejected no offer")
 			fallthrough
