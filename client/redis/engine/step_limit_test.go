@@ -64,6 +64,26 @@ func TestWork_AllowsThirtyMillionIterations(t *testing.T) {
 	})
 }
 
+// The budget is too small to visit all members.
+func TestIntersectionSize_StopsAtLimit(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		all, sparse := []string{"SADD", "all"}, []string{"ZADD", "sparse"}
+		for i := range 3000 {
+			all = append(all, strconv.Itoa(i))
+			sparse = append(sparse, strconv.Itoa(i), strconv.Itoa(3*i))
+		}
+		c := f.Connect()
+		c.Call(all...)
+		c.Call(sparse...)
+		require.Equal(f.T, "1000; 1000; 999", c.Do(
+			"ZINTERCARD 2 all sparse", "ZINTERCARD 2 sparse all LIMIT 1001", "ZINTERCARD 2 all sparse LIMIT 999"))
+
+		f.Engine.SetMaxSteps(3e5)
+		require.Equal(f.T, "1; 10", c.Do("SINTERCARD 2 all all LIMIT 1", "ZINTERCARD 2 sparse all LIMIT 10"))
+		require.Equal(f.T, replyTooMuchWork, c.Do("SINTERCARD 2 all all"))
+	})
+}
+
 // The budget allows fewer than 40 copies.
 func TestOverwrite_CopiesOnce(t *testing.T) {
 	const script = `for i = 1, 200 do

@@ -104,8 +104,15 @@ func (o setOperation) apply(c *executor.Call, operands []operand, aggregate func
 		return unite(c, operands, aggregate)
 	}
 
-	result := operands[0].members(c, func(collection.Member) bool { return true })
-	for _, other := range operands[1:] {
+	first := operands[0].members(c, func(collection.Member) bool { return true })
+	return o.filter(c, first, operands[1:], aggregate)
+}
+
+// filter returns the members of result that an intersection or a difference with the others keeps. It works in place.
+func (o setOperation) filter(
+	c *executor.Call, result []collection.Member, others []operand, aggregate func(a, b float64) float64,
+) []collection.Member {
+	for _, other := range others {
 		c.Reserve(len(result) * lookupCost)
 		kept := result[:0]
 		other.lookUp(result, func(m collection.Member, score float64, found bool) {
@@ -230,5 +237,34 @@ func (o setOperation) storeSortedSet(c *executor.Call) resp.Reply {
 func zintercard(c *executor.Call) resp.Reply {
 	operands, options := parseOperands(c, 0)
 	limit := parseCardinalityLimit(options)
-	return min(limit, int64(len(intersection.apply(c, operands, addScores))))
+	return countCommon(c, operands, limit)
+}
+
+// countCommon returns the size of an intersection, or limit if that is less. It reads the smallest operand in spans that
+// double, so that it can stop early, and still fetches the pages of many members together.
+func countCommon(c *executor.Call, operands []operand, limit int64) (count int64) {
+	const firstSpan = 4
+
+	slices.SortStableFunc(operands, func(a, b operand) int { return a.Len() - b.Len() })
+	smallest := operands[0]
+
+	span := collection.Span{To: max(firstSpan, atMost(limit, smallest.Len()))}
+	for span.From < smallest.Len() && count < limit {
+		common := intersection.filter(c, smallest.membersIn(c, span), operands[1:], addScores)
+		count += int64(len(common))
+		span = collection.Span{From: span.To, To: 2 * span.To}
+	}
+	return min(count, limit)
+}
+
+// membersIn holds and returns the members in a span, in the order in which they are stored.
+func (o operand) membersIn(c *executor.Call, span collection.Span) (members []collection.Member) {
+	if o.Type() == collection.TypeSortedSet {
+		return holdMembers(c, collection.SortedSet{Collection: o.Collection}, span)
+	}
+
+	for f := range (collection.Hash{Collection: o.Collection}).Names(span) {
+		members = append(members, collection.Member{Name: c.Hold(f.Name)})
+	}
+	return members
 }

@@ -90,15 +90,18 @@ func srandmember(c *executor.Call) resp.Reply {
 	return s.reply(onlyNames.replies(randomFields(c, c.OpenSet(0), s.count, onlyNames)))
 }
 
-// combineSets applies o to the keys from the given index on.
-func (o setOperation) combineSets(c *executor.Call, first int) []string {
-	var operands []operand
+// openSets opens the keys from the given index on.
+func openSets(c *executor.Call, first int) (operands []operand) {
 	for i := first; i < len(c.Items); i++ {
 		operands = append(operands, operand{Collection: c.Open(i, collection.TypeSet), weight: 1})
 	}
+	return operands
+}
 
+// combineSets applies o to the keys from the given index on.
+func (o setOperation) combineSets(c *executor.Call, first int) []string {
 	var fields []collection.Field
-	for i, m := range o.apply(c, operands, addScores) {
+	for i, m := range o.apply(c, openSets(c, first), addScores) {
 		fields = append(fields, collection.Field{Name: m.Name, Sequence: uint64(i)})
 	}
 	sortFields(c, collection.TypeSet, fields)
@@ -122,7 +125,7 @@ func sintercard(c *executor.Call) resp.Reply {
 	executor.Check(keys <= int64(len(c.Args)-2), "ERR Number of keys can't be greater than number of args")
 
 	limit := parseCardinalityLimit(c.Args[2+keys:])
-	return min(limit, int64(len(intersection.combineSets(c, 0))))
+	return countCommon(c, openSets(c, 0), limit)
 }
 
 // SMEMBERS key
