@@ -61,13 +61,13 @@ const (
 	allExtensions = 1<<iota - 1
 )
 
-func (o *Op) isExtended() bool { return o.UnixDeadline || o.Events != "" }
+func (o *Op) isExtended() bool { return o.UnixDeadline || o.Events() != "" }
 
 // appendExtension needs no more than [itemCost] leaves, apart from the events, because such an operation has no End.
 func appendExtension(b []byte, op *Op) []byte {
-	b = append(b, kindExtension, bitIf(op.UnixDeadline, unixDeadline)|bitIf(op.Events != "", hasEvents))
-	if op.Events != "" {
-		b = AppendText(b, op.Events)
+	b = append(b, kindExtension, bitIf(op.UnixDeadline, unixDeadline)|bitIf(op.Events() != "", hasEvents))
+	if op.Events() != "" {
+		b = AppendText(b, op.Events())
 	}
 	return b
 }
@@ -80,8 +80,8 @@ func (d *Decoder) extension(op *Op) {
 	}
 
 	op.UnixDeadline = flags&unixDeadline != 0
-	if flags&hasEvents != 0 {
-		op.Events = d.Text()
+	if flags&hasEvents != 0 && d.admit(1, unsafe.Sizeof(opExtension{}), 0) {
+		op.SetEvents(d.Text())
 	}
 }
 

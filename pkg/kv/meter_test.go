@@ -32,10 +32,7 @@ func TestMeteredDecoder_EnforcesRequestLimits(t *testing.T) {
 	list := func(n int, item string) string {
 		return string(binary.AppendUvarint(nil, uint64(n))) + strings.Repeat(item, n)
 	}
-	const (
-		items  = MaxTxn/itemCost - 1
-		budget = 27<<20 + 256<<10 // below the 28 MiB of the smallest machine
-	)
+	const items = MaxTxn/itemCost - 1
 	for name, tc := range map[string]struct {
 		limit    int
 		branches func(n int) string
@@ -49,11 +46,11 @@ func TestMeteredDecoder_EnforcesRequestLimits(t *testing.T) {
 			func(n int) string { return "\x01\x00\x00\x00\x00" + list(n, "\x01") + "\x00\x00" },
 		},
 	} {
-		d := NewMeteredDecoder("\x00\x00"+tc.branches(tc.limit), &fixedMeter{budget})
+		d := NewMeteredDecoder("\x00\x00"+tc.branches(tc.limit), &fixedMeter{27 << 20})
 		require.LessOrEqual(t, d.Txn().Size(), MaxTxn, name)
 		require.NoError(t, d.End(), name)
 
-		d = NewMeteredDecoder("\x00\x00"+tc.branches(tc.limit+1), &fixedMeter{budget})
+		d = NewMeteredDecoder("\x00\x00"+tc.branches(tc.limit+1), &fixedMeter{27 << 20})
 		d.Txn()
 		require.Equal(t, problem.TooLarge, problem.CodeOf(d.End()), name)
 

@@ -71,7 +71,7 @@ func (h *hasher) op(op *Op) {
 	}
 	if op.isExtended() || op.Deadline != 0 {
 		h.numbers(uint64(bitIf(op.UnixDeadline, 1)), uint64(op.Deadline), 0)
-		h.text(op.Events)
+		h.text(op.Events())
 	}
 
 	switch op.Kind {

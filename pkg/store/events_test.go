@@ -28,9 +28,9 @@ func TestEvents_AreStoredOnlyIfTheyCanBeSent(t *testing.T) {
 		p.write(put(redisformat.NotificationsKey, test.setting))
 		start := p.primary.Revision()
 
-		p.write(kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Minute, Events: "ab"}, put("plain", ""))
-		p.write(kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour, KeepValue: true, Events: "moved"})
-		p.write(kv.Op{Kind: kv.OpDelete, Key: "k", Events: "c"})
+		p.write(withEvents(kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Minute}, "ab"), put("plain", ""))
+		p.write(withEvents(kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour, KeepValue: true}, "moved"))
+		p.write(withEvents(kv.Op{Kind: kv.OpDelete, Key: "k"}, "c"))
 
 		require.Equal(t, encode(t, p.primary.ReadView()), encode(t, reload(t, p.standby).ReadView()))
 		require.Equal(t, test.want != nil, p.standby.usesLevel4, "older releases must read the snapshot")
@@ -63,4 +63,9 @@ func TestSummaryWatch_SkipsLargeFlush(t *testing.T) {
 
 	require.Equal(t, "later", changesSince(t, m, start, true)[0].Key)
 	require.Len(t, changesSince(t, m, start, false), partChanges)
+}
+
+func withEvents(op kv.Op, events string) kv.Op {
+	op.SetEvents(events)
+	return op
 }

@@ -52,7 +52,7 @@ func (s *leveledService) send(ctx context.Context, t *kv.Txn) (*kv.TxnResult, er
 func needsLatestLevel(t *kv.Txn) bool {
 	condNeeds := func(c kv.Cond) bool { return c.Target == kv.TargetUnchanged }
 	opNeeds := func(op kv.Op) bool {
-		return op.Deadline != 0 || op.Events != "" || (op.Txn != nil && needsLatestLevel(op.Txn))
+		return op.Deadline != 0 || op.Events() != "" || (op.Txn != nil && needsLatestLevel(op.Txn))
 	}
 	return t.Reserve != kv.NoReserve || slices.ContainsFunc(t.If, condNeeds) ||
 		slices.ContainsFunc(t.Then, opNeeds) || slices.ContainsFunc(t.Else, opNeeds)
@@ -79,7 +79,7 @@ func downgradeBranch(ops []kv.Op, share kv.ReserveShare) []kv.Op {
 	for i := range ops {
 		op := &ops[i]
 		op.UnixDeadline, op.Deadline = false, 0 // The TTL remains.
-		op.Events = ""
+		op.SetEvents("")
 		if op.Txn != nil {
 			op.Txn = downgrade(op.Txn)
 		}

@@ -20,7 +20,7 @@ func usesLevel4(t *kv.Txn) bool {
 	return t.Reserve != kv.NoReserve ||
 		slices.ContainsFunc(t.If, func(c kv.Cond) bool { return c.Target > kv.TargetDeadline }) ||
 		slices.ContainsFunc(slices.Concat(t.Then, t.Else), func(op kv.Op) bool {
-			return op.UnixDeadline || op.Deadline != 0 || op.Events != "" || (op.Txn != nil && usesLevel4(op.Txn))
+			return op.UnixDeadline || op.Deadline != 0 || op.Events() != "" || (op.Txn != nil && usesLevel4(op.Txn))
 		})
 }
 

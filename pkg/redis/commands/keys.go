@@ -206,7 +206,7 @@ func expireCommand(name string, unit timeUnit) executor.Command {
 		}
 
 		touch := expiry.Touch(keys[0])
-		touch.Events = executor.Events(keyevent.Expire)
+		touch.SetEvents(executor.Events(keyevent.Expire))
 		return &executor.Translation{Ops: []kv.Op{executor.ConditionalOp(kv.Exists(keys[0]), touch)}, Reply: countSucceeded}
 	}
 

@@ -302,7 +302,7 @@ func (r setRequest) run(it *executor.Item) resp.Reply {
 func (r setRequest) translate(key string) *executor.Translation {
 	create := r.expiry.Put(key, collection.EncodeString(key, r.value))
 	if r.hasExpiry {
-		create.Events = executor.Events(keyevent.Set, keyevent.Expire)
+		create.SetEvents(executor.Events(keyevent.Set, keyevent.Expire))
 	}
 	update := create
 	update.KeepLease = r.keepTTL
@@ -382,8 +382,11 @@ func incrementCommand(name string, arity int, sign int64) executor.Command {
 
 	native := func(args, keys []string) *executor.Translation {
 		delta := strconv.FormatInt(parseDelta(args, sign), 10)
+		op := kv.Op{Kind: kv.OpPut, Key: keys[0], Increment: true, Value: delta}
+		op.SetEvents(executor.Events(keyevent.IncrBy))
+
 		return &executor.Translation{
-			Ops:   []kv.Op{{Kind: kv.OpPut, Key: keys[0], Increment: true, Value: delta, Events: executor.Events(keyevent.IncrBy)}},
+			Ops:   []kv.Op{op},
 			Reply: func(results []kv.OpResult) resp.Reply { return results[0].Number },
 		}
 	}

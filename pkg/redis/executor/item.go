@@ -229,13 +229,14 @@ func (i *Item) AppendWrite(ops []kv.Op, value string) []kv.Op {
 		write = i.newExpiry.Put(i.Key, value)
 	}
 	if !strings.HasPrefix(i.Key, redisformat.MessagePrefix) {
-		write.Events = i.events.encode()
+		write.SetEvents(i.events.encode())
 	}
 
 	// A key that was created and deleted again must reach the history, because another client may be watching it. Only a
 	// nested transaction can write it a second time.
 	if !i.Exists && (i.isBlind || !i.Stored.Exists) {
-		creation := kv.Op{Kind: kv.OpPut, Key: i.Key, Events: Events(keyevent.None)}
+		creation := kv.Op{Kind: kv.OpPut, Key: i.Key}
+		creation.SetEvents(Events(keyevent.None))
 		return append(ops, creation, NestedOp(&kv.Txn{Then: []kv.Op{write}}))
 	}
 	return append(ops, write)

@@ -144,7 +144,7 @@ func TestQuota_ChargesDecodedSize(t *testing.T) {
 func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 	testsize.FullOnly(t)
 	const maxOps = kv.MaxTxn/40 - 1
-	nested := readTxn(maxOps / 2 * 99 / 100) // Only empty ones could be so many that the last percent exceeds the quota.
+	nested := readTxn(maxOps / 2)
 	for i := range nested.Then {
 		nested.Then[i] = kv.Op{Kind: kv.OpTxn, Txn: new(kv.Txn)}
 	}
