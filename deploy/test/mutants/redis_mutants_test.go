@@ -177,6 +177,7 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 		mutant.One("later writes keep version 3", pkg+"/format.go", ">= redisformat.OverflowVersion", "== redisformat.OverflowVersion"),
 		mutant.One("a large member is indexed by its whole name", file, `if e.value == "" {`, "if true {"),
 		mutant.One("a bound is ordered like its member", file, "name = sortName(name)", "_ = name"),
+		mutant.One("stored members never share a key", file, "e.key == entries[i-1].key", "false"),
 		mutant.One("a large member ends a scan's step", file, "isFull || isLargeName(m.Name)", "false"))
 	caughtBy(t, redisEngine, "TestLargeMembers_DifferFromCraftedTwin",
 		mutant.One("members never share a key", file, "p.leaf[p.index].key == key", "false"))

@@ -25,6 +25,7 @@ type store struct {
 	values   map[string]string
 	cache    map[PageName]*Page
 	fetches  int
+	steps    int
 }
 
 func newStore(t testing.TB, g Geometry) *store {
@@ -37,7 +38,7 @@ func (s *store) Charge(int) {}
 
 func (s *store) BeginOverflow(int) {}
 
-func (s *store) Spend(int) {}
+func (s *store) Spend(steps int) { s.steps += steps }
 
 func (s *store) Fetch(refs []Ref) *Page {
 	s.fetches++
@@ -103,6 +104,7 @@ func testAgainstModel[T comparable](t *testing.T, kind Type, step func(*rand.Ran
 			next := s.open(current)
 			nextModel := step(random, next, step(random, next, slices.Clone(model)))
 			require.True(t, slices.Equal(nextModel, read(next)), "seed %d", seed)
+			requireValidTrees(t, next)
 
 			switch n := random.IntN(8); {
 			case n == 0:
@@ -141,6 +143,10 @@ func TestList_MatchesModel(t *testing.T) {
 		require.True(t, slices.Equal(model[s.From:s.To], got))
 
 		switch n := random.IntN(6); {
+		case random.IntN(40) == 0:
+			names := distinctNames(random, random.IntN(30))
+			l.Append(names)
+			return append(model, names...)
 		case n < 3:
 			index := []int{0, s.From, len(model)}[n]
 			l.Insert(index, name)

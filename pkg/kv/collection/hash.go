@@ -30,6 +30,11 @@ const (
 
 func fieldKey(name string) string { return bigEndian(xxhash.Sum64String(name))[:cursorBytes] + name }
 
+func fieldValue(sequence uint64, value string) string {
+	var buffer [binary.MaxVarintLen64]byte
+	return string(binary.AppendUvarint(buffer[:0], sequence)) + value
+}
+
 func decodeField(e entry) Field {
 	d := kv.NewDecoder(e.value)
 	return Field{Name: after(e.key, cursorBytes), Sequence: d.Uvarint(), Value: d.Rest()}
@@ -54,18 +59,29 @@ func (h Hash) Get(name string) (value string, found bool) {
 
 // Set sets a field, and reports whether it is new.
 func (h Hash) Set(name, value string) bool {
-	encode := func(sequence uint64) string { return string(binary.AppendUvarint(nil, sequence)) + value }
-
 	key := fieldKey(name)
 	stored, rank, found := h.main.find(key)
 	switch {
 	case !found:
-		h.main.insert(target{key: key}, entry{key: key, value: encode(h.additions)})
+		h.main.insert(target{key: key}, entry{key: key, value: fieldValue(h.additions, value)})
 		h.additions++
 	case h.kind == TypeHash:
-		h.main.replace(rank, encode(decodeField(stored).Sequence))
+		h.main.replace(rank, fieldValue(decodeField(stored).Sequence, value))
 	}
 	return !found
+}
+
+// Fill adds distinct names with empty values to an empty hash or set, as if one after the other.
+func (h Hash) Fill(names []string) {
+	entries := make([]entry, len(names))
+	for i, name := range names {
+		h.main.source.Spend(len(name) / copiedBytesPerStep)
+		entries[i] = entry{key: fieldKey(name), value: fieldValue(h.additions, "")}
+		h.additions++
+	}
+
+	h.main.sort(entries)
+	h.main.insert(target{}, entries...)
 }
 
 // Delete deletes a field, and reports whether it existed.
@@ -136,7 +152,10 @@ func (t *tree) scanFrom(cursor uint64, count int) (entries []entry, next uint64)
 	return entries, 0
 }
 
-func bigEndian(n uint64) string { return string(binary.BigEndian.AppendUint64(nil, n)) }
+func bigEndian(n uint64) string {
+	var buffer [8]byte
+	return string(binary.BigEndian.AppendUint64(buffer[:0], n))
+}
 
 // readUint64 and after accept any text, so that a forged entry cannot cause a panic.
 func readUint64(text string) uint64 {

@@ -25,6 +25,15 @@ func (l List) Insert(index int, element string) {
 	l.main.insert(target{rank: index}, entry{value: element})
 }
 
+// Append adds elements at the end.
+func (l List) Append(elements []string) {
+	entries := make([]entry, len(elements))
+	for i, element := range elements {
+		entries[i].value = element
+	}
+	l.main.insert(target{rank: l.Len()}, entries...)
+}
+
 // Set replaces an element.
 func (l List) Set(index int, element string) { l.main.replace(index, element) }
 

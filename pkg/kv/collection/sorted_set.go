@@ -63,6 +63,13 @@ func sortName(name string) string {
 
 func (m Member) key() string { return bigEndian(scoreOrder(m.Score)) + sortName(m.Name) }
 
+func (m Member) entry() entry {
+	if isLargeName(m.Name) {
+		return entry{key: m.key(), value: m.Name}
+	}
+	return entry{key: m.key()}
+}
+
 func decodeMember(e entry) Member {
 	return Member{Name: cmp.Or(e.value, after(e.key, scoreBytes)), Score: decodeScore(e.key)}
 }
@@ -132,28 +139,59 @@ func (z SortedSet) Range(s Span) iter.Seq[Member] {
 // Set adds a member, or changes its score, and reports whether it could. It fails only if another member has the same key,
 // which takes a small name that was crafted from a large one. The open copy must then be discarded.
 func (z SortedSet) Set(m Member) bool {
-	z.Delete(m.Name)
+	digest := z.digest(m.Name)
+	indexed, rank, found := z.index.find(digest)
+	if found {
+		z.main.delete(Member{m.Name, decodeScore(indexed.value)}.key())
+	}
 
-	key := m.key()
+	e := m.entry()
+	key := e.key
 	p := z.main.seek(target{key: key})
 	if p.index < len(p.leaf) && p.leaf[p.index].key == key {
 		return false
 	}
 
+	prefix := indexedPrefix(key, p.leaf[max(0, p.index-1):min(p.index+1, len(p.leaf))])
+	z.main.insert(target{key: key}, e)
+	if found {
+		z.index.replace(rank, prefix)
+	} else {
+		z.index.insert(target{key: digest}, entry{key: digest, value: prefix})
+	}
+	return true
+}
+
+// Fill is like [SortedSet.Set] for members with distinct names, and an empty set.
+func (z SortedSet) Fill(members []Member) bool {
+	entries := make([]entry, len(members))
+	for i, m := range members {
+		z.main.source.Spend(len(m.Name))
+		entries[i] = m.entry()
+	}
+	z.main.sort(entries)
+
+	index := make([]entry, len(entries))
+	for i, e := range entries {
+		if i > 0 && e.key == entries[i-1].key {
+			return false
+		}
+		index[i] = entry{key: z.digestOf(e), value: indexedPrefix(e.key, entries[max(0, i-1):i])}
+	}
+	z.index.sort(index)
+
+	z.main.insert(target{}, entries...)
+	z.index.insert(target{}, index...)
+	return true
+}
+
+// indexedPrefix returns the part of a member's key that the index stores, given its neighbors in the main tree.
+func indexedPrefix(key string, neighbors []entry) string {
 	length := min(len(key), scoreBytes+minPrefixBytes)
-	for _, neighbor := range p.leaf[max(0, p.index-1):min(p.index+1, len(p.leaf))] {
+	for _, neighbor := range neighbors {
 		length = max(length, distinguishingLength(key, neighbor.key))
 	}
-
-	e := entry{key: key}
-	if isLargeName(m.Name) {
-		e.value = m.Name
-	}
-
-	indexKey := z.digestOf(e)
-	z.main.insert(target{key: key}, e)
-	z.index.insert(target{key: indexKey}, entry{key: indexKey, value: key[:length]})
-	return true
+	return key[:length]
 }
 
 // Delete deletes a member, and reports whether it existed.
