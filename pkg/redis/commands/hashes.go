@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"cmp"
 	"slices"
 	"strconv"
 
@@ -154,7 +153,8 @@ func (p fieldParts) hold(c *executor.Call, f collection.Field) collection.Field 
 	return held
 }
 
-func (p fieldParts) replies(fields []collection.Field) (replies []resp.Reply) {
+func (p fieldParts) replies(fields []collection.Field) []resp.Reply {
+	replies := make([]resp.Reply, 0, len(fields)*int(resp.BoolReply(p.names)+resp.BoolReply(p.values)))
 	for _, f := range fields {
 		if p.names {
 			replies = append(replies, f.Name)
@@ -171,12 +171,13 @@ func allFields(c *executor.Call, h collection.Hash, parts fieldParts) []resp.Rep
 }
 
 // holdFields returns all fields, in the order of [sortFields].
-func holdFields(c *executor.Call, h collection.Hash, parts fieldParts) (fields []collection.Field) {
+func holdFields(c *executor.Call, h collection.Hash, parts fieldParts) []collection.Field {
 	scan := h.Names
 	if parts.values {
 		scan = h.Range
 	}
 
+	fields := make([]collection.Field, 0, c.Capacity(h.Len()))
 	for f := range scan(h.Whole()) {
 		fields = append(fields, parts.hold(c, f))
 	}
@@ -194,10 +195,9 @@ func sortFields(c *executor.Call, t collection.Type, fields []collection.Field) 
 
 	c.Spend(sortSteps(len(fields)))
 	if t == collection.TypeSet && !slices.ContainsFunc(fields, isText) {
-		c.Spend(2 * sortSteps(len(fields))) // Each comparison parses both names.
-		slices.SortFunc(fields, func(a, b collection.Field) int { return cmp.Compare(integerArg(a.Name), integerArg(b.Name)) })
+		collection.SortByWeight(fields, func(f collection.Field) uint64 { return uint64(integerArg(f.Name)) + 1<<63 })
 	} else {
-		slices.SortFunc(fields, func(a, b collection.Field) int { return cmp.Compare(a.Sequence, b.Sequence) })
+		collection.SortByWeight(fields, func(f collection.Field) uint64 { return f.Sequence })
 	}
 }
 

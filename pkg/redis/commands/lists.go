@@ -47,12 +47,15 @@ func length(t collection.Type) func(*executor.Call) resp.Reply {
 	return func(c *executor.Call) resp.Reply { return int64(c.Open(0, t).Len()) }
 }
 
-func (e end) add(c *executor.Call, l collection.List, element string) {
-	c.CheckElement(element)
-	if e == head {
-		l.Insert(0, element)
-	} else {
-		l.Insert(l.Len(), element)
+func (e end) add(c *executor.Call, l collection.List, elements ...string) {
+	for _, element := range elements {
+		c.CheckElement(element)
+		if e == head {
+			l.Insert(0, element)
+		}
+	}
+	if e == tail {
+		l.Append(elements)
 	}
 }
 
@@ -67,9 +70,7 @@ func (e end) take(c *executor.Call, l collection.List, count int64) []string {
 // LPUSH|RPUSH key element [element ...]
 func (e end) push(c *executor.Call) resp.Reply {
 	l := c.OpenList(0)
-	for _, element := range c.Args[2:] {
-		e.add(c, l, element)
-	}
+	e.add(c, l, c.Args[2:]...)
 	return int64(l.Len())
 }
 

@@ -39,7 +39,8 @@ func zeroIfNaN(score float64) float64 {
 func addScores(a, b float64) float64 { return zeroIfNaN(a + b) }
 
 // members holds and returns the members that isWanted selects, with weighted scores.
-func (o operand) members(c *executor.Call, isWanted func(collection.Member) bool) (members []collection.Member) {
+func (o operand) members(c *executor.Call, isWanted func(collection.Member) bool) []collection.Member {
+	members := make([]collection.Member, 0, c.Capacity(o.Len()))
 	if o.Type() == collection.TypeSortedSet {
 		for m := range (collection.SortedSet{Collection: o.Collection}).Range(o.Whole()) {
 			if m.Score = o.weigh(m.Score); isWanted(m) {
@@ -49,7 +50,7 @@ func (o operand) members(c *executor.Call, isWanted func(collection.Member) bool
 		return members
 	}
 
-	var fields []collection.Field
+	fields := make([]collection.Field, 0, cap(members))
 	for f := range (collection.Hash{Collection: o.Collection}).Names(o.Whole()) {
 		if isWanted(collection.Member{Name: f.Name, Score: o.weight}) {
 			fields = append(fields, onlyNames.hold(c, f))
@@ -63,8 +64,22 @@ func (o operand) members(c *executor.Call, isWanted func(collection.Member) bool
 	return members
 }
 
-// lookUp calls visit for each of the members, with its unweighted score in o.
-func (o operand) lookUp(members []collection.Member, visit func(m collection.Member, score float64, found bool)) {
+// lookupResult is what an operand has for a name.
+type lookupResult struct {
+	score float64 // unweighted
+	found bool
+}
+
+// lookUp returns a result for each of the members, whose names must be distinct.
+func (o operand) lookUp(c *executor.Call, members []collection.Member) []lookupResult {
+	// A search takes about as long as scanning this many bytes.
+	const bytesPerSearch = 256
+
+	if o.Bytes() <= int64(len(members))*bytesPerSearch {
+		return o.scanFor(c, members)
+	}
+
+	results := make([]lookupResult, len(members))
 	names := make([]string, len(members))
 	for i, m := range members {
 		names[i] = m.Name
@@ -73,17 +88,50 @@ func (o operand) lookUp(members []collection.Member, visit func(m collection.Mem
 	if o.Type() == collection.TypeSet {
 		set := collection.Hash{Collection: o.Collection}
 		for i, name := range set.Each(names) {
-			_, found := set.Get(name)
-			visit(members[i], 1, found)
+			results[i] = lookupResult{score: 1, found: set.Has(name)}
 		}
-		return
+		return results
 	}
 
 	z := collection.SortedSet{Collection: o.Collection}
 	for i, name := range z.Each(names) {
-		score, found := z.Score(name)
-		visit(members[i], score, found)
+		results[i].score, results[i].found = z.Score(name)
 	}
+	return results
+}
+
+// scanFor is like [operand.lookUp], but reads all of o once, as in a hash join.
+func (o operand) scanFor(c *executor.Call, members []collection.Member) []lookupResult {
+	indexes := make(map[string]int, len(members))
+	for i, m := range members {
+		c.Spend(indexSteps(m.Name))
+		indexes[m.Name] = i
+	}
+
+	results := make([]lookupResult, len(members))
+	visit := func(name string, score float64) {
+		c.Spend(indexSteps(name))
+		if i, isWanted := indexes[name]; isWanted {
+			results[i] = lookupResult{score: score, found: true}
+		}
+	}
+
+	if o.Type() == collection.TypeSet {
+		for f := range (collection.Hash{Collection: o.Collection}).Names(o.Whole()) {
+			visit(f.Name, 1)
+		}
+	} else {
+		for m := range (collection.SortedSet{Collection: o.Collection}).Range(o.Whole()) {
+			visit(m.Name, m.Score)
+		}
+	}
+	return results
+}
+
+// indexSteps returns the work of finding or adding a name in a map.
+func indexSteps(name string) int64 {
+	const fixedSteps, hashedBytesPerStep = 100, 16
+	return int64(fixedSteps + len(name)/hashedBytesPerStep)
 }
 
 // lookupCost is charged as bytes for each lookup. That bounds the time of a command that repeats a large operand many times.
@@ -115,14 +163,15 @@ func (o setOperation) filter(
 	for _, other := range others {
 		c.Reserve(len(result) * lookupCost)
 		kept := result[:0]
-		other.lookUp(result, func(m collection.Member, score float64, found bool) {
-			if found {
-				m.Score = aggregate(m.Score, float64(score*other.weight))
+		for i, r := range other.lookUp(c, result) {
+			m := result[i]
+			if r.found {
+				m.Score = aggregate(m.Score, float64(r.score*other.weight))
 			}
-			if found == (o == intersection) {
+			if r.found == (o == intersection) {
 				kept = append(kept, m)
 			}
-		})
+		}
 		result = kept
 	}
 	return result
@@ -130,24 +179,25 @@ func (o setOperation) filter(
 
 // unite holds each member once, so its memory depends on the result, however much the operands overlap.
 func unite(c *executor.Call, operands []operand, aggregate func(a, b float64) float64) (result []collection.Member) {
-	const indexSteps, hashedBytesPerStep = 100, 16
-
-	indexes := map[string]int{}
-	for _, o := range operands {
+	indexes := make(map[string]int, c.Capacity(operands[0].Len()))
+	for i, o := range operands {
 		isNew := func(m collection.Member) bool {
-			c.Spend(int64(indexSteps + len(m.Name)/hashedBytesPerStep))
-			i, found := indexes[m.Name]
+			c.Spend(indexSteps(m.Name))
+			j, found := indexes[m.Name]
 			if found {
-				result[i].Score = aggregate(result[i].Score, m.Score)
+				result[j].Score = aggregate(result[j].Score, m.Score)
 			}
 			return !found
 		}
 
-		for _, m := range o.members(c, isNew) {
-			c.Spend(indexSteps)
-			indexes[m.Name] = len(result)
-			result = append(result, m)
+		added := o.members(c, isNew)
+		if i < len(operands)-1 { // Nothing looks for the members of the last and largest.
+			for j, m := range added {
+				c.Spend(indexSteps(m.Name))
+				indexes[m.Name] = len(result) + j
+			}
 		}
+		result = append(result, added...)
 	}
 	return result
 }
@@ -196,7 +246,7 @@ func parseAggregate(options *words) func(a, b float64) float64 {
 	}
 }
 
-// combineSortedSets returns the result in order. first is 1 if the command has a destination, and otherwise 0.
+// combineSortedSets returns the unordered result. first is 1 if the command has a destination, and otherwise 0.
 func (o setOperation) combineSortedSets(c *executor.Call, first int) (members []collection.Member, withScores bool) {
 	operands, options := parseOperands(c, first)
 	aggregate := addScores
@@ -214,16 +264,16 @@ func (o setOperation) combineSortedSets(c *executor.Call, first int) (members []
 		}
 	}
 
-	members = o.apply(c, operands, aggregate)
-	c.Spend(sortSteps(len(members)))
-	sortMembers(members)
-	return members, withScores
+	return o.apply(c, operands, aggregate), withScores
 }
 
 // ZUNION|ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
 // ZDIFF numkeys key [key ...] [WITHSCORES]
 func (o setOperation) ofSortedSets(c *executor.Call) resp.Reply {
-	return membersReply(o.combineSortedSets(c, 0))
+	members, withScores := o.combineSortedSets(c, 0)
+	c.Spend(sortSteps(len(members)))
+	sortMembers(members)
+	return membersReply(members, withScores)
 }
 
 // ZUNIONSTORE|ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]

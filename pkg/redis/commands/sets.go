@@ -100,9 +100,10 @@ func openSets(c *executor.Call, first int) (operands []operand) {
 
 // combineSets applies o to the keys from the given index on.
 func (o setOperation) combineSets(c *executor.Call, first int) []string {
-	var fields []collection.Field
-	for i, m := range o.apply(c, openSets(c, first), addScores) {
-		fields = append(fields, collection.Field{Name: m.Name, Sequence: uint64(i)})
+	members := o.apply(c, openSets(c, first), addScores)
+	fields := make([]collection.Field, len(members))
+	for i, m := range members {
+		fields[i] = collection.Field{Name: m.Name, Sequence: uint64(i)}
 	}
 	sortFields(c, collection.TypeSet, fields)
 	return fieldNames(fields)
@@ -116,7 +117,8 @@ func (o setOperation) ofSets(c *executor.Call) resp.Reply {
 // SUNIONSTORE|SINTERSTORE|SDIFFSTORE destination key [key ...]
 func (o setOperation) storeSet(c *executor.Call) resp.Reply {
 	names := o.combineSets(c, 1)
-	return addMembers(collection.Hash{Collection: c.Recreate(0, collection.TypeSet)}, names)
+	collection.Hash{Collection: c.Recreate(0, collection.TypeSet)}.Fill(names)
+	return int64(len(names))
 }
 
 // SINTERCARD numkeys key [key ...] [LIMIT limit]

@@ -108,11 +108,12 @@ func sortElements(c *executor.Call) resp.Reply {
 	}
 
 	destination := collection.List{Collection: c.Recreate(1, collection.TypeList)}
+	texts := make([]string, len(results))
 	for i, result := range results {
-		text, _ := result.(string) // A missing value is stored as an empty one.
-		c.CheckElement(text)
-		destination.Insert(i, text)
+		texts[i], _ = result.(string) // A missing value is stored as an empty one.
+		c.CheckElement(texts[i])
 	}
+	destination.Append(texts)
 	return int64(len(results))
 }
 

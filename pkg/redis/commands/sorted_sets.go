@@ -63,7 +63,8 @@ func scoreArg(c *executor.Call, text string, rejection resp.ErrorReply) float64 
 	return score
 }
 
-func holdMembers(c *executor.Call, z collection.SortedSet, s collection.Span) (members []collection.Member) {
+func holdMembers(c *executor.Call, z collection.SortedSet, s collection.Span) []collection.Member {
+	members := make([]collection.Member, 0, c.Capacity(min(s.Len(), z.Len())))
 	for m := range z.Range(s) {
 		members = append(members, collection.Member{Name: c.Hold(m.Name), Score: m.Score})
 	}
@@ -76,7 +77,8 @@ func sortMembers(members []collection.Member) {
 	})
 }
 
-func memberReplies(members []collection.Member, withScores bool) (replies []resp.Reply) {
+func memberReplies(members []collection.Member, withScores bool) []resp.Reply {
+	replies := make([]resp.Reply, 0, len(members)*int(1+resp.BoolReply(withScores)))
 	for _, m := range members {
 		replies = append(replies, m.Name)
 		if withScores {
@@ -104,11 +106,14 @@ func setMember(c *executor.Call, z collection.SortedSet, m collection.Member) {
 	}
 }
 
-// storeMembers replaces the first key.
+// storeMembers replaces the first key. The members must have distinct names, but may be in any order.
 func storeMembers(c *executor.Call, members []collection.Member) resp.Reply {
 	z := collection.SortedSet{Collection: c.Recreate(0, collection.TypeSortedSet)}
-	for _, m := range members {
-		setMember(c, z, m)
+	for _, member := range members {
+		c.CheckElement(member.Name)
+	}
+	if ok := z.Fill(members); !ok {
+		executor.Raise(errMemberCollision)
 	}
 	return int64(z.Len())
 }

@@ -192,6 +192,11 @@ func (c *Call) Reserve(bytes int) {
 	}
 }
 
+// Capacity returns count, or fewer if the command could not hold that many elements. It sizes a result in advance.
+func (c *Call) Capacity(count int) int {
+	return min(count, max(0, c.execution.Limits.Bytes-c.heldBytes)/resp.ElementBytes)
+}
+
 // HoldAll is like [Call.Hold] for several texts.
 func (c *Call) HoldAll(texts iter.Seq[string]) (held []string) {
 	for text := range texts {
