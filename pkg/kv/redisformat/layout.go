@@ -1,7 +1,8 @@
 package redisformat
 
 import (
-	"fmt"
+	"encoding/binary"
+	"encoding/hex"
 	"regexp"
 	"strconv"
 	"strings"
@@ -116,7 +117,17 @@ func (f Folder) DeleteOps(scope string) []kv.Op {
 
 // PageKey returns the key of a page.
 func (f Folder) PageKey(id, batch uint64, index uint32) string {
-	return fmt.Sprintf("%s%s%016x/%016x%x", f, PageFolder, id, batch, index)
+	key := append(append(make([]byte, 0, 128), f...), PageFolder...)
+	key = append(appendHex(key, id), '/')
+	key = appendHex(key, batch)
+	return string(strconv.AppendUint(key, uint64(index), 16))
+}
+
+// appendHex appends 16 digits. A commit names each of its pages several times, for which package fmt is too slow.
+func appendHex(b []byte, n uint64) []byte {
+	var raw [8]byte
+	binary.BigEndian.PutUint64(raw[:], n)
+	return hex.AppendEncode(b, raw[:])
 }
 
 // ParsePageKey is the inverse of [Folder.PageKey].
