@@ -27,7 +27,7 @@ const (
 	ReservationTTL      = reservationTTL
 	SweepInterval       = sweepInterval
 	MinSweepPause       = minSweepPause
-	CostlyScriptPause   = costlyScriptPause
+	CostlyCallPause     = costlyCallPause
 	MaxUnawaitedChanges = maxUnawaitedChanges
 	MaxOfferWait        = maxOfferWait
 	FullMapTime         = fullMapTime

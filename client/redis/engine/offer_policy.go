@@ -17,20 +17,22 @@ const (
 	// unavailablePause follows a verdict that the primary runs no offers, and rejectionPause a rejection of the whole request.
 	unavailablePause = time.Second
 	rejectionPause   = 10 * time.Second
-	// costlyScriptPause is how long a script is not offered after it has exceeded the primary's budget.
-	costlyScriptPause = 10 * time.Second
-	maxCostlyScripts  = 1024
+	// costlyCallPause is how long a script or a bulk command is not offered after it has exceeded the primary's budget.
+	costlyCallPause = 10 * time.Second
+	maxCostlyCalls  = 1024
+	// bulkArguments is the length from which a command is remembered. Shorter ones on the same key are still offered.
+	bulkArguments = 200
 )
 
 // offerPolicy remembers what the primary has recently declined. It is safe for concurrent use.
 type offerPolicy struct {
-	resume        atomic.Pointer[time.Time]     // nothing is offered before then
-	costlyScripts *lru.Cache[string, time.Time] // by hash, until when they are not offered
+	resume      atomic.Pointer[time.Time]     // nothing is offered before then
+	costlyCalls *lru.Cache[string, time.Time] // by [costKey], until when they are not offered
 }
 
 func newOfferPolicy() *offerPolicy {
-	scripts, _ := lru.New[string, time.Time](maxCostlyScripts) // It fails only for an invalid size.
-	return &offerPolicy{costlyScripts: scripts}
+	calls, _ := lru.New[string, time.Time](maxCostlyCalls) // It fails only for an invalid size.
+	return &offerPolicy{costlyCalls: calls}
 }
 
 func (o *offerPolicy) pause(d time.Duration) { o.resume.Store(new(time.Now().Add(d))) }
@@ -47,18 +49,39 @@ func (o *offerPolicy) onVerdict(reason offer.Reason, p *Program) {
 	}
 
 	// A transaction may have exceeded the budget only in total, and must not slow down the other calls of its scripts.
-	if reason == offer.OverBudget && len(p.Calls) == 1 && p.HasScript() {
-		o.costlyScripts.Add(p.Calls[0].Command.ScriptHash, time.Now().Add(costlyScriptPause))
+	if len(p.Calls) != 1 {
+		return
 	}
+
+	// A bulk command needs the proxy if it changes more pages than a request may write.
+	isCostly := reason == offer.OverBudget || (reason == offer.NeedsProxy && !p.HasScript())
+	if key := costKey(p.Calls[0]); isCostly && key != "" {
+		o.costlyCalls.Add(key, time.Now().Add(costlyCallPause))
+	}
+}
+
+// costKey identifies the calls that are likely to cost as much as c. It is empty unless c is a script or a bulk command.
+func costKey(c executor.Call) string {
+	switch {
+	case c.Command.IsScript:
+		return c.Command.ScriptHash
+	case len(c.Args) >= bulkArguments && len(c.Keys()) > 0:
+		return c.Command.Name + " " + c.Keys()[0]
+	}
+	return ""
 }
 
 // rejects reports whether the primary would most likely decline c.
 func (o *offerPolicy) rejects(c executor.Call) bool {
-	if !c.Command.IsScript {
-		return c.Command.HasPlaceholders
+	if !c.Command.IsScript && c.Command.HasPlaceholders {
+		return true
 	}
 
-	until, isCostly := o.costlyScripts.Peek(c.Command.ScriptHash)
+	key := costKey(c)
+	if key == "" {
+		return false
+	}
+	until, isCostly := o.costlyCalls.Peek(key)
 	return isCostly && time.Now().Before(until)
 }
 

@@ -74,13 +74,43 @@ func TestOffer_PausesCostlyScript(t *testing.T) {
 		require.Equal(f.T, "1", c.Do(script+"1e6"))
 		require.Equal(f.T, verdicts{offer.UnknownScript: 1, offer.OverBudget: 1}, f.TakeVerdicts())
 
-		time.Sleep(engine.CostlyScriptPause - time.Millisecond)
+		time.Sleep(engine.CostlyCallPause - time.Millisecond)
 		require.Equal(f.T, "2", c.Do(script+"1"))
 		require.Equal(f.T, "1", c.Do("RPUSH q job"))
 		require.Equal(f.T, verdicts{offer.Complete: 1}, f.TakeVerdicts())
 
 		time.Sleep(time.Millisecond)
 		require.Equal(f.T, "3", c.Do(script+"1"))
+		require.Equal(f.T, verdicts{offer.Complete: 1}, f.TakeVerdicts())
+	})
+}
+
+// Each field of the large hash has a page of its own, so setting 400 of them writes more than a request may.
+func TestOffer_PausesCostlyBulkCommand(t *testing.T) {
+	inPrimary(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		set := func(key string, fields int, value string) string {
+			args := []string{"HSET", key}
+			for i := range fields {
+				args = append(args, strconv.Itoa(i), value)
+			}
+			return c.Call(args...)
+		}
+
+		require.Equal(f.T, "400", set("large", 400, strings.Repeat("v", 3000)))
+		require.Empty(f.T, f.TakeVerdicts(), "it exceeds an offer")
+		require.Equal(f.T, "0", set("large", 400, "1"))
+		require.Equal(f.T, verdicts{offer.NeedsProxy: 1}, f.TakeVerdicts())
+
+		time.Sleep(engine.CostlyCallPause - time.Millisecond)
+		require.Equal(f.T, "0", set("large", 400, "2"))
+		require.Empty(f.T, f.TakeVerdicts())
+		require.Equal(f.T, "0", set("large", 10, "3"))
+		require.Equal(f.T, "400", set("other", 400, "3"))
+		require.Equal(f.T, verdicts{offer.Complete: 2}, f.TakeVerdicts())
+
+		time.Sleep(time.Millisecond)
+		require.Equal(f.T, "0", set("large", 400, "4"))
 		require.Equal(f.T, verdicts{offer.Complete: 1}, f.TakeVerdicts())
 	})
 }
