@@ -242,6 +242,6 @@ func (c *call) OnRecord() {
 		c.chains.Add(connection, serial)
 	}
 	for _, change := range c.latest.changes {
-		c.latest.Pages.Apply(c.owner, change)
+		c.latest.Pages.Apply(c.owner, change.Change)
 	}
 }

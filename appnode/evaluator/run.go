@@ -7,7 +7,6 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/offer"
@@ -24,12 +23,15 @@ const (
 	// maxProgramBytes limits a program's keys and intermediate results, and maxWriteBytes the writes of a request.
 	maxProgramBytes = 1 << 20
 	maxWriteBytes   = 1 << 20
+	// maxSearches limits the comparisons for a request's patches to about 2 ms. Its remaining values are recorded whole.
+	maxSearches = 4000
 )
 
 // The work around the executor, in its steps.
 const (
-	decodeSteps = 30 // for each byte of an offer's size, which includes binding its calls
-	encodeSteps = 1  // for each byte of a write or a verdict
+	decodeSteps = 30  // for each byte of an offer's size, which includes binding its calls
+	encodeSteps = 1   // for each byte of a write or a verdict
+	searchSteps = 500 // see [kv.Differ.Searches]
 
 	// stepsPerStoreStep converts them to the steps of a [store.Meter]. A request that uses most of its budget ends its batch.
 	stepsPerStoreStep = 12
@@ -55,7 +57,7 @@ type run struct {
 
 	completed      map[uint64]uint64 // like [Evaluator.chains]
 	continuesChain bool
-	changes        []*collection.Change
+	changes        []*executor.Change
 }
 
 func newRun(e *Evaluator, reader *store.Reader, pinned []scripting.Handle) *run {
@@ -65,6 +67,7 @@ func newRun(e *Evaluator, reader *store.Reader, pinned []scripting.Handle) *run 
 		Owner:    e.owner,
 		Geometry: e.node.options.Geometry,
 		Log:      zerolog.Nop(), // The proxy reports a corrupt collection.
+		Differ:   &kv.Differ{Searches: maxSearches},
 		Revision: reader.Revision(),
 		Items:    map[string]*executor.Item{},
 	}
@@ -82,9 +85,12 @@ func (r *run) evaluate(offers []kv.Op) store.CallResult {
 		verdicts[i] = verdict.Finish(reason)
 	}
 
+	writes := r.writes()
+	r.steps += searchSteps * int64(maxSearches-r.Differ.Searches)
+
 	return store.CallResult{
 		Verdicts:    verdicts,
-		Writes:      r.writes(),
+		Writes:      writes,
 		NeedsRecord: r.continuesChain, // Without one, the connection's next offers would have to wait.
 		Steps:       r.steps / stepsPerStoreStep,
 	}
@@ -244,18 +250,14 @@ func (r *run) writes() (ops []kv.Op) {
 			continue
 		}
 
-		value, change := it.Encode(r.Geometry, r.Revision)
-		ops = it.AppendWrite(ops, value)
-		if change != nil {
+		var change *executor.Change
+		if ops, change = r.AppendWrite(ops, it); change != nil {
 			r.changes = append(r.changes, change)
 		}
 	}
 
 	for _, change := range r.changes {
-		ops = append(ops, change.Ops...)
-		for i, page := range change.Pages {
-			ops = append(ops, executor.PutOp(change.Scope.PageKey(change.Name(i)), page, 0))
-		}
+		ops = append(append(ops, change.Ops...), change.Puts...)
 	}
 	return ops
 }

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"encoding/binary"
+	"slices"
 	"unsafe"
 )
 
@@ -10,8 +11,15 @@ import (
 // AppendOps appends a list of operations.
 func AppendOps(b []byte, ops []Op) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ops)))
+
+	// Among patches, the names of pages would be the largest part. Any other list must remain readable below feature level 4.
+	sharesKeys := slices.ContainsFunc(ops, func(op Op) bool { return op.Patch() != nil })
+	previousKey := ""
 	for i := range ops {
-		b = appendOp(b, &ops[i])
+		b = appendOp(b, &ops[i], previousKey)
+		if sharesKeys {
+			previousKey = ops[i].Key
+		}
 	}
 	return b
 }
@@ -24,7 +32,13 @@ func (d *Decoder) ops(depth int) []Op {
 		d.Fail("transactions nested too deeply")
 		return nil
 	}
-	return decodeList(d, elemInfo{minSize: 2, cost: itemCost}, func() Op { return d.op(depth) })
+
+	previousKey := ""
+	return decodeList(d, elemInfo{minSize: 2, cost: itemCost}, func() Op {
+		op := d.op(previousKey, depth)
+		previousKey = op.Key
+		return op
+	})
 }
 
 // Flags in an operation's first byte. If opExtra is set, the range is followed by a byte holding the second group of
@@ -49,42 +63,6 @@ const (
 	kindPreciseRange = 10
 )
 
-// kindExtension precedes an operation that has the fields of feature level 4. It is followed by flags, by the fields that
-// they select, and then by the operation's ordinary encoding.
-const kindExtension = 11
-
-// Flags after [kindExtension].
-const (
-	unixDeadline = 1 << iota
-	hasEvents
-
-	allExtensions = 1<<iota - 1
-)
-
-func (o *Op) isExtended() bool { return o.UnixDeadline || o.Events() != "" }
-
-// appendExtension needs no more than [itemCost] leaves, apart from the events, because such an operation has no End.
-func appendExtension(b []byte, op *Op) []byte {
-	b = append(b, kindExtension, bitIf(op.UnixDeadline, unixDeadline)|bitIf(op.Events() != "", hasEvents))
-	if op.Events() != "" {
-		b = AppendText(b, op.Events())
-	}
-	return b
-}
-
-// extension reads what follows [kindExtension].
-func (d *Decoder) extension(op *Op) {
-	flags := d.Byte()
-	if flags&^allExtensions != 0 {
-		d.Fail("unknown extension %#x of an operation", flags)
-	}
-
-	op.UnixDeadline = flags&unixDeadline != 0
-	if flags&hasEvents != 0 && d.admit(1, unsafe.Sizeof(opExtension{}), 0) {
-		op.SetEvents(d.Text())
-	}
-}
-
 // encodedKind returns the kind in the operation's first byte.
 func (o *Op) encodedKind() byte {
 	switch {
@@ -107,10 +85,8 @@ func decodeKind(kind byte) (_ OpKind, precise bool) {
 	return OpKind(kind), false
 }
 
-func appendOp(b []byte, op *Op) []byte {
-	if op.isExtended() {
-		b = appendExtension(b, op)
-	}
+func appendOp(b []byte, op *Op, previousKey string) []byte {
+	b, key, value := appendExtension(b, op, previousKey)
 
 	header := op.encodedKind()
 	if op.Prev {
@@ -124,7 +100,7 @@ func appendOp(b []byte, op *Op) []byte {
 	if op.Lease != 0 || extra != 0 {
 		header |= opExtra
 	}
-	b = AppendText(append(b, header), op.Key)
+	b = AppendText(append(b, header), key)
 	if op.End != "" {
 		b = AppendText(b, op.End)
 	}
@@ -139,7 +115,7 @@ func appendOp(b []byte, op *Op) []byte {
 	}
 	switch op.Kind {
 	case OpPut, OpRestore, OpCall:
-		b = AppendText(b, op.Value)
+		b = AppendText(b, value)
 	case OpRange:
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(op.Limit)), uint64(op.At))
 	case OpTxn:
@@ -152,15 +128,18 @@ func appendOp(b []byte, op *Op) []byte {
 	return b
 }
 
-func (d *Decoder) op(depth int) (op Op) {
+func (d *Decoder) op(previousKey string, depth int) (op Op) {
 	header := d.Byte()
 	if header == kindExtension {
-		d.extension(&op)
+		extension := d.extension()
 		header = d.Byte()
+		op.Key = d.Text()
+		d.extend(&op, &extension, previousKey)
+	} else {
+		op.Key = d.Text()
 	}
 
 	op.Prev = header&opPrev != 0
-	op.Key = d.Text()
 	op.Kind, op.Precise = decodeKind(header & opKind)
 	if header&opEnd != 0 {
 		op.End = d.Text()
@@ -183,6 +162,9 @@ func (d *Decoder) op(depth int) (op Op) {
 	switch op.Kind {
 	case OpPut, OpRestore, OpCall:
 		op.Value = d.Text()
+		if op.Value != "" && op.Patch() != nil {
+			d.Fail("operation with both a value and a patch")
+		}
 	case OpRange:
 		op.Limit, op.At = d.limit(), Revision(d.Uvarint())
 	case OpTxn:

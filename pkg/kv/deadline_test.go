@@ -37,7 +37,7 @@ func TestPrecise_IsValidated(t *testing.T) {
 // The encoding is frozen: precise operations have kinds of their own, and WithTTLs is part of the source.
 func TestPrecise_IsEncodedAsUnknownKind(t *testing.T) {
 	for _, op := range []Op{{Kind: OpPut, TTL: 1500 * time.Millisecond, Precise: true}, {Kind: OpRange, Precise: true}} {
-		require.Greater(t, OpKind(appendOp(nil, &op)[0]&opKind), OpRestore)
+		require.Greater(t, OpKind(appendOp(nil, &op, "")[0]&opKind), OpRestore)
 		require.Equal(t, op.Kind == OpPut, TxnWrites(string(AppendTxn(nil, &Txn{Then: []Op{op}}))))
 	}
 

@@ -62,7 +62,7 @@ func (h *hasher) cond(c *Cond) {
 
 func (h *hasher) op(op *Op) {
 	flags := bitIf(op.Prev, 1) | bitIf(op.KeepValue, 2) | bitIf(op.KeepLease, 4) | bitIf(op.Increment, 8) |
-		bitIf(op.Precise, 16) | bitIf(op.isExtended() || op.Deadline != 0, 32)
+		bitIf(op.Precise, 16) | bitIf(op.isExtended() || op.Deadline != 0, 32) | bitIf(op.Patch() != nil, 64)
 	h.numbers(uint64(op.Kind), uint64(flags), uint64(op.Lease))
 	h.text(op.Key)
 	h.text(op.End)
@@ -72,6 +72,11 @@ func (h *hasher) op(op *Op) {
 	if op.isExtended() || op.Deadline != 0 {
 		h.numbers(uint64(bitIf(op.UnixDeadline, 1)), uint64(op.Deadline), 0)
 		h.text(op.Events())
+	}
+	if p := op.Patch(); p != nil { // Only the sender has the value.
+		h.text(p.Base)
+		h.text(p.Edits)
+		return
 	}
 
 	switch op.Kind {

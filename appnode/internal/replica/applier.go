@@ -40,7 +40,7 @@ func (a *applyBudget) chargeRecord(size int) bool {
 // bounded, because the primary flags a record that deletes very many as a large transaction.
 func (a *applyBudget) chargeDeletions(keys int) { *a -= applyBudget(max(0, keys)) }
 
-// chargeCopies is like chargeDeletions for the values that a record has copied to renew their TTLs.
+// chargeCopies is like chargeDeletions for the values that a record has copied to patch them or to renew their TTLs.
 func (a *applyBudget) chargeCopies(bytes int64) {
 	*a -= applyBudget(bytes / copiesPerJournalByte / bytesPerApplyUnit)
 }

@@ -139,7 +139,7 @@ func (e *primaryEpoch) discardOpen(rejection error) {
 
 // batchUsage is what an open batch has used of a batch's limits.
 type batchUsage struct {
-	bytes      int // size of the records
+	bytes      int // size of the records, and of the values that they copy
 	steps      int64
 	pacedBytes int64
 }
@@ -149,7 +149,7 @@ func (b *batch) usage() batchUsage {
 	if b == nil {
 		return batchUsage{}
 	}
-	return batchUsage{bytes: len(b.buf) - journal.BatchHeaderSize, steps: b.steps, pacedBytes: b.pacedBytes()}
+	return batchUsage{bytes: len(b.buf) - journal.BatchHeaderSize + b.copiedBytes, steps: b.steps, pacedBytes: b.pacedBytes()}
 }
 
 // hasRoom reports whether an open batch may take more writes.

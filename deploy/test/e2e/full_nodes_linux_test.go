@@ -56,6 +56,50 @@ func TestSmallMachines_RestartAfterOverwrite(t *testing.T) {
 	}
 }
 
+// Each SETBIT has a record of 6 KB, which a replica expands to 1.5 MiB. The standby lags by ten times its memory, and must then
+// catch up, recover from its journal, and take over.
+func TestSmallMachines_ReplayPatches(t *testing.T) {
+	const (
+		lastBit = 8*kv.MaxValue - 1
+		changes = 10 * smallMachine / kv.MaxValue
+	)
+	n := newFullNodes(t)
+	c := n.connectRedis("shop", binaries.Client)
+	c.must(t, "SETBIT", "bits", lastBit, 1)
+
+	bits := 1
+	setBits := func() {
+		for range changes {
+			require.Equal(t, int64(0), c.must(t, "SETBIT", "bits", bits*1000, 1))
+			bits++
+		}
+	}
+	requireBits := func() {
+		require.Equal(t, int64(bits), c.must(t, "BITCOUNT", "bits"))
+		n.requireAlive()
+	}
+
+	primary, standby := n.roles()
+	n.freeze(standby)
+	setBits()
+	require.NoError(t, n.Resume(standby))
+	n.awaitReplicated()
+
+	n.kill(standby)
+	setBits()
+	n.start(standby)
+	n.awaitReplicated()
+
+	n.kill(primary)
+	setBits()
+	n.start(primary)
+	requireBits()
+
+	n.restartNodes()
+	n.awaitReplicated()
+	requireBits()
+}
+
 // Deleting four keys in five leaves gaps in the heap, which the larger values that follow cannot use.
 func TestSmallMachines_RefillFragmentedHeap(t *testing.T) {
 	n := newFullNodes(t)

@@ -11,13 +11,22 @@ func TestRedisLevelMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestLevel_",
 		mutant.One("a proxy waits for the level", redisEngine+"/level.go", ">= protocol.LevelRedisWrites", "<= protocol.LevelRedisWrites"))
 	caughtBy(t, "./pkg/store", "TestEvents_",
-		mutant.One("a record waits for the level", "pkg/store/evaluate.go", "next.Level >= protocol.LevelRedisWrites", "true"))
+		mutant.One("a record waits for the level", "pkg/store/evaluate.go", " && next.Level >= protocol.LevelRedisWrites", ""))
+	caughtBy(t, "./pkg/store", "TestPatch_",
+		mutant.One("a patch waits for the level", "pkg/store/patch.go", "if !c.keepsPatches {", "if false {"),
+		mutant.One("a patch's result is verified", "pkg/kv/patch.go",
+			"checksum(value.String()) != binary.LittleEndian.Uint32([]byte(sum))", `sum == ""`))
+	caughtBy(t, "./appnode/internal/replica", "TestBatch_CountsResultsOfPatches",
+		mutant.One("a batch counts what it expands", "appnode/internal/replica/primary_evaluate.go", "len(buf)+b.copiedBytes", "len(buf)"))
+	caughtBy(t, redisEngine, "TestCommit_DoesNotPatch",
+		mutant.One("a blind write has no base", redisExecutor+"/writes.go",
+			"|| it.isBlind {\n\t\treturn nil\n\t}\n\treturn w.Differ", "{\n\t\treturn nil\n\t}\n\treturn w.Differ"))
 
 	caughtBy(t, "./pkg/store", "TestUnchangedSince_",
 		mutant.One("compacted deletions count", "pkg/store/unchanged.go", "if r.mayHaveCompactedDeletion(c.Key, c.End, since) {", "if false {"))
 	caughtBy(t, redisEngine, "TestWatch_",
 		mutant.One("a commit validates watched missing keys", redisExecutor+"/watch.go", "it.isWatched = true", ""),
-		mutant.One("a created and deleted key reaches the history", redisExecutor+"/item.go",
+		mutant.One("a created and deleted key reaches the history", redisExecutor+"/writes.go",
 			"if !i.Exists && (i.isBlind || !i.Stored.Exists) {", "if false {"))
 
 	caughtBy(t, redisServer, "TestUnsubscribe_",

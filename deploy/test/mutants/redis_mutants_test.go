@@ -219,7 +219,7 @@ func TestRedisContentionMutants(t *testing.T) {
 func TestRedisBlindWriteMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestBlindWrite_",
 		mutant.One("only a first use is blind", redisExecutor+"/item.go", " && i.uses == 1", ""),
-		mutant.One("a blind key is deleted although it was missing", redisExecutor+"/item.go", " && !i.isBlind", ""),
+		mutant.One("a blind key is deleted although it was missing", redisExecutor+"/writes.go", " && !i.isBlind", ""),
 		mutant.One("GET and KEEPTTL are not blind", "pkg/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
 }
 

@@ -1,12 +1,8 @@
 package executor
 
 import (
-	"strings"
-
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
-	"understudy.example/pkg/kv/redisformat"
-	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
 )
 
@@ -189,55 +185,3 @@ func (i *Item) IsWatched() bool { return i.isWatched }
 
 // IsOnlyDeleted reports whether the programs have deleted the stored key, and done nothing else with it.
 func (i *Item) IsOnlyDeleted() bool { return i.Stored.Exists && !i.Exists && !i.isUsed }
-
-// Encode returns the new value as it is stored, and the change if it is a collection or a large string. revision is
-// that of the round's snapshot.
-func (i *Item) Encode(g collection.Geometry, revision kv.Revision) (string, *collection.Change) {
-	c := i.newValue.Collection
-	if IsLarge(i.newValue.Text) {
-		c = collection.NewLargeString(i.newValue.Text)
-	}
-	if c == nil {
-		return collection.EncodeString(i.Key, i.newValue.Text), nil
-	}
-
-	change := c.Encode(i.Key, g, revision)
-	return change.Root, change
-}
-
-// AppendWrite appends the operations, if any, that give the stored key the item's state and its encoded value.
-func (i *Item) AppendWrite(ops []kv.Op, value string) []kv.Op {
-	for _, id := range i.discarded {
-		ops = append(ops, collection.Scope{Folder: redisformat.FolderOf(i.Key), ID: id}.DeleteOps()...)
-	}
-
-	// A TTL starts at the commit, so storing the one that was read would extend it by the time in between. Rate limiters
-	// do that with every request.
-	keepsDeadline := !i.ttlChanged || (i.newExpiry.TTL != 0 && i.newExpiry.TTL == i.Stored.TTL)
-
-	var write kv.Op
-	switch {
-	case i.writes == 0 || i.Key == OverlongKey:
-		return ops
-	case !i.Exists:
-		write = kv.Op{Kind: kv.OpDelete, Key: i.Key}
-	case keepsDeadline && i.Stored.Exists && !i.isBlind:
-		write = kv.Op{Kind: kv.OpPut, Key: i.Key, Value: value, KeepValue: !i.valueChanged, KeepLease: true}
-	case !i.valueChanged:
-		write = i.newExpiry.Touch(i.Key)
-	default:
-		write = i.newExpiry.Put(i.Key, value)
-	}
-	if !strings.HasPrefix(i.Key, redisformat.MessagePrefix) {
-		write.SetEvents(i.events.encode())
-	}
-
-	// A key that was created and deleted again must reach the history, because another client may be watching it. Only a
-	// nested transaction can write it a second time.
-	if !i.Exists && (i.isBlind || !i.Stored.Exists) {
-		creation := kv.Op{Kind: kv.OpPut, Key: i.Key}
-		creation.SetEvents(Events(keyevent.None))
-		return append(ops, creation, NestedOp(&kv.Txn{Then: []kv.Op{write}}))
-	}
-	return append(ops, write)
-}

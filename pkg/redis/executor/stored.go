@@ -32,6 +32,7 @@ func (o Observation) Contradicts(other Observation) bool {
 type Stored struct {
 	Observation
 	Value     collection.Value
+	Encoded   string // the value as the map stores it, or empty if it is not known
 	DecodeErr error
 	TTL       int64 // milliseconds, or 0 for a permanent key
 	Expires   bool  // if TTL is 0 nevertheless, it has not been read yet
@@ -46,6 +47,7 @@ type Origin uint8
 // NewStored returns the state of a key that exists. expiry is zero for a permanent one.
 func NewStored(key string, entry *kv.Entry, expiry kv.Expiry) Stored {
 	s := Stored{Observation: Observation{Exists: true, Version: Version{entry.Mod, expiry.Deadline}}}
+	s.Encoded = entry.Value
 	s.Value, s.DecodeErr = collection.Decode(key, entry.Value)
 	if expiry.Deadline != 0 {
 		s.Expires = true

@@ -16,6 +16,7 @@ type Workspace struct {
 	Owner    uint64 // separates its pages from those of other maps in the cache
 	Geometry collection.Geometry
 	Log      zerolog.Logger
+	Differ   *kv.Differ // makes the patches of the writes, or is nil for whole values
 
 	Revision kv.Revision      // at which the first items were read
 	Items    map[string]*Item // added by the [Source]
