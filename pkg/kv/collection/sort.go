@@ -38,9 +38,17 @@ func SortByWeight[T any](items []T, weigh func(T) uint64) {
 		order = radixSort(order)
 	}
 
-	unsorted := slices.Clone(items)
-	for i, w := range order {
-		items[i] = unsorted[w.index]
+	// Rotate each cycle of the permutation. A copy of items would cost more, because it has pointers to collect.
+	for start := range order {
+		first, i := items[start], start
+		for order[i].index != start {
+			from := order[i].index
+			items[i] = items[from]
+			order[i].index = i
+			i = from
+		}
+		items[i] = first
+		order[i].index = i
 	}
 }
 

@@ -188,18 +188,23 @@ func holdFields(c *executor.Call, h collection.Hash, parts fieldParts) []collect
 // sortFields orders fields by their creation, and a set of integers by value. Redis does that only for small collections,
 // and does not promise it, but applications rely on it: Traefik reads the reply to HGETALL by position.
 func sortFields(c *executor.Call, t collection.Type, fields []collection.Field) {
-	isText := func(f collection.Field) bool {
-		_, isInteger := resp.ParseInteger(f.Name)
-		return !isInteger
-	}
-
 	c.Spend(sortSteps(len(fields)))
-	if t == collection.TypeSet && !slices.ContainsFunc(fields, isText) {
-		collection.SortByWeight(fields, func(f collection.Field) uint64 { return uint64(integerArg(f.Name)) + 1<<63 })
+	if t == collection.TypeSet && areIntegers(fields, func(f collection.Field) string { return f.Name }) {
+		collection.SortByWeight(fields, func(f collection.Field) uint64 { return integerWeight(f.Name) })
 	} else {
 		collection.SortByWeight(fields, func(f collection.Field) uint64 { return f.Sequence })
 	}
 }
+
+func areIntegers[T any](items []T, nameOf func(T) string) bool {
+	return !slices.ContainsFunc(items, func(item T) bool {
+		_, isInteger := resp.ParseInteger(nameOf(item))
+		return !isInteger
+	})
+}
+
+// integerWeight maps integers to weights that are ordered alike.
+func integerWeight(text string) uint64 { return uint64(integerArg(text)) + 1<<63 }
 
 // HRANDFIELD key [count [WITHVALUES]]
 func hrandfield(c *executor.Call) resp.Reply {

@@ -64,6 +64,14 @@ func (o operand) members(c *executor.Call, isWanted func(collection.Member) bool
 	return members
 }
 
+func memberNames(members []collection.Member) []string {
+	names := make([]string, len(members))
+	for i, m := range members {
+		names[i] = m.Name
+	}
+	return names
+}
+
 // lookupResult is what an operand has for a name.
 type lookupResult struct {
 	score float64 // unweighted
@@ -80,11 +88,7 @@ func (o operand) lookUp(c *executor.Call, members []collection.Member) []lookupR
 	}
 
 	results := make([]lookupResult, len(members))
-	names := make([]string, len(members))
-	for i, m := range members {
-		names[i] = m.Name
-	}
-
+	names := memberNames(members)
 	if o.Type() == collection.TypeSet {
 		set := collection.Hash{Collection: o.Collection}
 		for i, name := range set.Each(names) {

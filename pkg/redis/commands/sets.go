@@ -100,13 +100,12 @@ func openSets(c *executor.Call, first int) (operands []operand) {
 
 // combineSets applies o to the keys from the given index on.
 func (o setOperation) combineSets(c *executor.Call, first int) []string {
-	members := o.apply(c, openSets(c, first), addScores)
-	fields := make([]collection.Field, len(members))
-	for i, m := range members {
-		fields[i] = collection.Field{Name: m.Name, Sequence: uint64(i)}
+	names := memberNames(o.apply(c, openSets(c, first), addScores))
+	if areIntegers(names, func(name string) string { return name }) { // See [sortFields].
+		c.Spend(sortSteps(len(names)))
+		collection.SortByWeight(names, integerWeight)
 	}
-	sortFields(c, collection.TypeSet, fields)
-	return fieldNames(fields)
+	return names
 }
 
 // SUNION|SINTER|SDIFF key [key ...]

@@ -125,11 +125,12 @@ func openSortable(c *executor.Call) *collection.Collection {
 	return c.Open(0, collection.TypeList)
 }
 
-func holdElements(c *executor.Call, source *collection.Collection, s collection.Span) (elements []string) {
+func holdElements(c *executor.Call, source *collection.Collection, s collection.Span) []string {
 	if source.Type() == collection.TypeList {
 		return c.HoldAll(collection.List{Collection: source}.Range(s))
 	}
 
+	elements := make([]string, 0, c.Capacity(s.Len()))
 	if source.Type() == collection.TypeSet {
 		for member := range (collection.Hash{Collection: source}).Names(s) {
 			elements = append(elements, c.Hold(member.Name))
