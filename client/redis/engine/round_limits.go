@@ -21,10 +21,15 @@ type roundUsage struct {
 	started      time.Time // when the programs began to run
 	writtenBytes int
 	replyBytes   int
+
+	// draftBytes is the longest string that the programs edit in place, which is exempt from maxRoundWrites. The first
+	// SETBIT in a bitmap of 1 MiB would otherwise fill the round, although the next ones add nothing to the commit.
+	draftBytes int
 }
 
 func (u *roundUsage) isAtLimit() bool {
-	return u.writtenBytes >= maxRoundWrites || u.replyBytes >= maxRoundReplies || time.Since(u.started) >= maxRoundTime
+	hasMaxWrites := u.writtenBytes-u.draftBytes >= maxRoundWrites
+	return hasMaxWrites || u.replyBytes >= maxRoundReplies || time.Since(u.started) >= maxRoundTime
 }
 
 // charge counts an execution that has succeeded with these accesses.
@@ -33,5 +38,6 @@ func (u *roundUsage) charge(x *execution, accesses []executor.Access) {
 	u.writtenBytes += int(max(0, x.Written))
 	for _, access := range accesses {
 		u.writtenBytes += access.Overhead()
+		u.draftBytes = max(u.draftBytes, min(access.Item.DraftBytes(), resp.LargeBytes))
 	}
 }

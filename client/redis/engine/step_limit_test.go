@@ -12,6 +12,7 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/redis/resp"
 )
 
 var replyTooMuchWork = "-" + executor.ErrTooMuchWork.Error()
@@ -110,6 +111,48 @@ func TestOverwrite_PreservesRepliesAndUndoLog(t *testing.T) {
 		const failing = `EVAL "redis.call('setrange', 't', 0, 'y'); redis.call('get', '')" 1 t`
 		require.Regexp(f.T, `^2; -LIMIT .*; 3; "xbz"$`, c.Do("SETRANGE t 0 x", failing, "APPEND t z", "GET t"))
 	})
+}
+
+// The larger bitmap exceeds the limits on the writes of a request and of a round.
+func TestOverwrite_PipelineSharesOneCommit(t *testing.T) {
+	for _, size := range []int{1e6, resp.LargeBytes} {
+		redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+			c := f.Connect()
+			c.Call("SETBIT", "b", strconv.Itoa(8*size-1), "1")
+
+			var commands []string
+			for i := range 100 {
+				commands = append(commands, "SETBIT b "+strconv.Itoa(1000*i)+" 1")
+			}
+			before := f.Commits.Load()
+			c.Do(commands...)
+			require.LessOrEqual(f.T, f.Commits.Load()-before, int64(2), "a declined offer and a commit")
+			require.Equal(f.T, "101", c.Do("BITCOUNT b"))
+		})
+	}
+}
+
+// The first command makes a draft, which a failing script then edits in place.
+func TestOverwrite_IsUndoneInDraftOfEarlierProgram(t *testing.T) {
+	for name, edits := range map[string]string{
+		"overlapping": "redis.call('setrange', 's', 0, 'yy'); redis.call('setrange', 's', 1, 'zz')",
+		"growing":     "redis.call('setrange', 's', 998, 'yyyy'); redis.call('setrange', 's', 5000, 'y')",
+		"escaping":    "redis.call('setrange', 's', 0, 'y'); redis.call('get', 's'); redis.call('setrange', 's', 1, 'y')",
+		"renamed":     "redis.call('setrange', 's', 0, 'y'); redis.call('rename', 's', 't')",
+		"many":        "for i = 0, 999 do redis.call('setrange', 's', i, 'y') end",
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				c, dots := f.Connect(), strings.Repeat(".", 998)
+				c.Call("SET", "s", ".."+dots)
+
+				failing := `EVAL "` + edits + `; redis.call('get', '')" 2 s t`
+				replies := c.Do("SETRANGE s 0 a", "SETRANGE s 1 b", failing, "SETRANGE s 1001 c")
+				require.Regexp(f.T, `^1000; 1000; -LIMIT .*; 1002$`, replies)
+				require.Equal(f.T, `"ab`+dots+"\x00c\"", c.Do("GET s"))
+			})
+		})
+	}
 }
 
 func TestOverwrite_PreservesSlicesOfLargeString(t *testing.T) {

@@ -6,12 +6,40 @@ import (
 	"understudy.example/pkg/redis/resp"
 )
 
-// draft is the memory of an item's new string, while one execution may modify it in place (copy-on-write). It ends when the
-// string is replaced, or when [Item.Contents] lets it escape, for example into a reply. Another execution starts with its
-// own copy, because its undo log refers to the string.
+// draft is the memory of an item's new string, while it may be modified in place (copy-on-write). It is never that of the
+// stored value. It ends when the string is replaced, or when [Item.Contents] lets it escape, for example into a reply.
+//
+// The undo log of a later execution refers to the same memory, so that execution records each [overwrite]. Once those
+// records would take more memory than the string, it makes a draft of its own instead.
 type draft struct {
-	owner *Execution
-	bytes []byte
+	owner       *Execution // has made the copy
+	bytes       []byte
+	recordBytes int // the memory of the overwrites
+}
+
+// overwrite records a change to the draft of an earlier execution, so that it can be undone.
+type overwrite struct {
+	place    []byte
+	old      string
+	previous *overwrite
+}
+
+// overwriteBytes is the memory of an overwrite, without its text.
+const overwriteBytes = 64
+
+// undoOverwrites restores the bytes that have been overwritten since the item was in the state before.
+func (i *Item) undoOverwrites(before *Item) {
+	for o := i.overwrites; o != before.overwrites; o = o.previous {
+		copy(o.place, o.old)
+	}
+}
+
+// DraftBytes returns the length of the item's string if that can be modified in place, and otherwise 0.
+func (i *Item) DraftBytes() int {
+	if i.draft == nil {
+		return 0
+	}
+	return len(i.draft.bytes)
 }
 
 // Peek is like [Item.Value], but keeps the draft, so the result is valid only until the next [Call.Overwrite]. The
@@ -32,10 +60,17 @@ func (c *Call) Overwrite(it *Item, offset int, text string) int {
 	old := it.Peek()
 
 	d := it.draft
-	if d == nil || d.owner != c.execution {
+	switch recordBytes := overwriteBytes + len(text); {
+	case d != nil && d.owner == c.execution:
+	case d != nil && d.recordBytes+recordBytes <= len(old):
+		place := d.bytes[min(offset, len(old)):min(end, len(old))]
+		it.overwrites = &overwrite{place: place, old: string(place), previous: it.overwrites}
+		d.recordBytes += recordBytes
+	default:
 		c.Spend(int64(len(old) / copiedBytesPerStep))
 		d = &draft{owner: c.execution, bytes: append(make([]byte, 0, max(len(old), end)), old...)}
 	}
+
 	if growth := end - len(d.bytes); growth > 0 {
 		c.Spend(int64(growth / copiedBytesPerStep))
 		d.bytes = append(d.bytes, make([]byte, growth)...)

@@ -16,7 +16,8 @@ type Item struct {
 	writes       int // number of modifications
 	valueChanged bool
 	newValue     collection.Value
-	draft        *draft // backs newValue.Text, or is nil
+	draft        *draft     // backs newValue.Text, or is nil
+	overwrites   *overwrite // the latest, or nil
 	ttlChanged   bool
 	newExpiry    Expiry
 	discarded    []collection.ID // collections whose pages the commit deletes

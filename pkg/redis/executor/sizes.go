@@ -11,7 +11,10 @@ func (a Access) Overhead() int {
 		return 0
 	}
 
-	bytes := kv.EntryCost + len(a.Item.Key) + len(a.Before().NewText())
+	bytes := kv.EntryCost + len(a.Item.Key)
+	if d := a.Item.draft; d == nil || d != a.Before().draft { // The undo log keeps the previous string.
+		bytes += len(a.Before().NewText())
+	}
 	if c := a.Item.Collection(); c != nil && a.Before().Writes() == 0 {
 		bytes += int(min(c.Bytes(), int64(collection.DefaultGeometry.InlineBytes)))
 	}

@@ -36,7 +36,10 @@ func (u *UndoLog) add(it *Item, before Item) {
 // RollBack undoes the accesses from the given index on.
 func (u *UndoLog) RollBack(first int) {
 	for _, a := range slices.Backward((*u)[first:]) {
-		*a.Item = *a.Before()
+		before := a.Before()
+		a.Item.undoOverwrites(before)
+		*a.Item = *before
+		a.Item.draft = nil // It may have grown or escaped since.
 	}
 	*u = (*u)[:first]
 }
