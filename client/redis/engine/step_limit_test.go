@@ -48,7 +48,7 @@ func TestWork_CountsRegistersAndBits(t *testing.T) {
 		c := f.Connect()
 		require.Equal(f.T, "1; 1; 0; 1", c.Do("PFADD h a", "PFCOUNT h", "SETBIT b 200000 1", "BITCOUNT b"))
 
-		for _, command := range []string{"PFADD h a", "PFCOUNT h", "PFMERGE h", "BITCOUNT b"} {
+		for _, command := range []string{"PFADD h a b", "PFCOUNT h", "PFMERGE h", "BITCOUNT b"} {
 			c.Do("MULTI")
 			c.Do(slices.Repeat([]string{command}, 20)...)
 			require.Equal(f.T, replyTooMuchWork, c.Do("EXEC"), command)
@@ -82,6 +82,20 @@ func TestIntersectionSize_StopsAtLimit(t *testing.T) {
 		f.Engine.SetMaxSteps(3e5)
 		require.Equal(f.T, "1; 10", c.Do("SINTERCARD 2 all all LIMIT 1", "ZINTERCARD 2 sparse all LIMIT 10"))
 		require.Equal(f.T, replyTooMuchWork, c.Do("SINTERCARD 2 all all"))
+	})
+}
+
+// The budget allows decoding and encoding the sketch 50 times.
+func TestHyperLogLog_IsEditedWithoutDecoding(t *testing.T) {
+	const script = "for i = 1, ARGV[1] do redis.call('pfadd', KEYS[1], ARGV[1] .. ':' .. i) end"
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Call("EVAL", script, "1", "dense", "2000")
+
+		f.Engine.SetMaxSteps(2e6)
+		require.Equal(f.T, "nil", c.Call("EVAL", script, "1", "dense", "300"))
+		require.Equal(f.T, "nil", c.Call("EVAL", script, "1", "sparse", "300"))
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 const (
 	sketchSteps        = 20_000 // one pass over the registers of a sketch
 	hashedBytesPerStep = 2
+	sparseByteSteps    = 2 // in a search for one register
 )
 
 func hyperLogLogCommands() []executor.Command {
@@ -26,19 +27,54 @@ func hyperLogLogCommands() []executor.Command {
 
 // PFADD key [element ...]
 func pfadd(c *executor.Call) resp.Reply {
+	it, elements := c.Items[0], c.Args[2:]
+	for _, element := range elements {
+		c.Spend(int64(len(element) / hashedBytesPerStep))
+	}
+
+	value := it.Peek()
+	if hyperloglog.IsDense(value) {
+		return resp.BoolReply(addToDense(c, elements))
+	}
+
+	// Each element needs a pass over a sparse value, so several are better added to the decoded sketch.
+	if len(elements) == 1 {
+		if edited, ok := hyperloglog.AddToSparse(value, elements[0]); ok {
+			c.Spend(int64(len(value) * sparseByteSteps))
+			changed := edited != value
+			if changed {
+				it.Store(edited)
+			}
+			return resp.BoolReply(changed)
+		}
+	}
+	return resp.BoolReply(addToDecoded(c, elements))
+}
+
+// addToDense edits the first key's dense sketch in place, and reports whether it has changed.
+func addToDense(c *executor.Call, elements []string) (changed bool) {
+	it := c.Items[0]
+	overwrite := func(offset int, text string) { c.Overwrite(it, offset, text) }
+	for _, element := range elements {
+		changed = hyperloglog.AddToDense(it.Peek(), element, overwrite) || changed
+	}
+	return changed
+}
+
+// addToDecoded is like [addToDense] for any value. It creates a missing key.
+func addToDecoded(c *executor.Call, elements []string) (changed bool) {
 	var sketch hyperloglog.Sketch
 	mergeSketches(c, &sketch)
 
-	changed := !c.Items[0].Exists
-	for _, element := range c.Args[2:] {
-		c.Spend(int64(len(element) / hashedBytesPerStep))
+	changed = !c.Items[0].Exists
+	for _, element := range elements {
 		changed = sketch.Add(element) || changed
 	}
 
 	if changed {
 		storeSketch(c, &sketch)
 	}
-	return resp.BoolReply(changed)
+	return changed
 }
 
 // PFCOUNT key [key ...]

@@ -40,7 +40,8 @@ var (
 	ErrCorrupt = errors.New("corrupt HyperLogLog")
 )
 
-func isDense(value string) bool {
+// IsDense reports whether value is a sketch in the dense encoding.
+func IsDense(value string) bool {
 	return len(value) == denseSize && strings.HasPrefix(value, densePrefix)
 }
 
@@ -50,7 +51,7 @@ func isSparse(value string) bool {
 
 // CachedCount returns the count in the header of value, if that is valid and current. It does not check the registers.
 func CachedCount(value string) (count int64, ok bool) {
-	if !isDense(value) && !isSparse(value) {
+	if !IsDense(value) && !isSparse(value) {
 		return 0, false
 	}
 	count = int64(littleEndian(value[countOffset:]))
@@ -61,7 +62,7 @@ func CachedCount(value string) (count int64, ok bool) {
 // number of registers, however long value is. After an error, the caller must discard s.
 func (s *Sketch) Merge(value string) error {
 	switch {
-	case isDense(value):
+	case IsDense(value):
 		s.mergeDense(value[headerSize:])
 		return nil
 	case isSparse(value):

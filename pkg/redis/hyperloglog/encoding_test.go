@@ -51,13 +51,13 @@ func TestEncode_BecomesDenseBeyondLimits(t *testing.T) {
 	for excess := -1; excess <= 1; excess++ {
 		var high, long Sketch
 		high.registers[0] = uint8(maxSparseRank + excess)
-		require.Equal(t, excess > 0, isDense(high.Encode()))
+		require.Equal(t, excess > 0, IsDense(high.Encode()))
 
 		// Each of these registers takes a byte, and the final gap takes two.
 		for i := range maxSparseSize - headerSize - 2 + excess {
 			long.registers[i] = uint8(1 + i%2)
 		}
-		require.Equal(t, excess > 0, isDense(long.Encode()))
+		require.Equal(t, excess > 0, IsDense(long.Encode()))
 	}
 }
 

@@ -27,15 +27,19 @@ type Sketch struct {
 
 // Add adds an element, and reports whether that changed the sketch.
 func (s *Sketch) Add(element string) bool {
-	hash := murmur64A(element)
-	register := &s.registers[hash%numRegisters]
-	rank := uint8(min(bits.TrailingZeros64(hash>>indexBits)+1, maxRank))
-	if rank <= *register {
+	register, rank := locate(element)
+	if rank <= s.registers[register] {
 		return false
 	}
 
-	*register = rank
+	s.registers[register] = rank
 	return true
+}
+
+// locate returns an element's register and rank.
+func locate(element string) (register int, rank uint8) {
+	hash := murmur64A(element)
+	return int(hash % numRegisters), uint8(min(bits.TrailingZeros64(hash>>indexBits)+1, maxRank))
 }
 
 // Count returns the estimated number of distinct elements. It implements algorithm 6 of Otmar Ertl's "New cardinality
