@@ -50,6 +50,7 @@ type chain struct {
 type flight struct {
 	mapID          kv.MapID
 	programs       []*Program
+	conns          []*Conn   // of each program; nil unless it is a joint pop
 	since          time.Time // see [Conn.Offer]
 	carriesScripts bool
 	mayWrite       bool
@@ -260,7 +261,12 @@ func (c *Conn) settle(f *flight) (isComplete bool, _ error) {
 
 	c.engine.options.OnVerdict(verdict.Reason)
 	for i := range verdict.Results {
-		c.finish(f, f.programs[i], &verdict.Results[i])
+		owner := c
+		if f.conns != nil {
+			owner = f.conns[i]
+			f.removed = 0 // Each program is a batch of its own.
+		}
+		owner.finish(f, f.programs[i], &verdict.Results[i])
 	}
 	if verdict.Reason == offer.Complete {
 		return true, nil

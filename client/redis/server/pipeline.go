@@ -371,7 +371,20 @@ func (p *pipeline) repeatUntilServed(program *engine.Program, start time.Time, m
 		case p.in.HasLeft():
 			p.session.closing = true
 		case isReady:
-			p.executeOne(program)
+			p.executeWoken(program, waiter)
 		}
+	}
+}
+
+// executeWoken executes a blocked program again, if possible with those of the next waiters.
+func (p *pipeline) executeWoken(program *engine.Program, waiter *engine.Waiter) {
+	hasRun := false
+	_ = p.watchdog.observe(func() error {
+		hasRun = waiter.OfferJointly(p.session.ctx)
+		return nil
+	})
+
+	if !hasRun {
+		p.executeOne(program)
 	}
 }
