@@ -99,6 +99,24 @@ func TestHyperLogLog_IsEditedWithoutDecoding(t *testing.T) {
 	})
 }
 
+// The budget is less than a step for each byte that a command visits. The lengths are no multiples of a word.
+func TestBitmaps_AreProcessedInWords(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		c.Call("SET", "a", strings.Repeat("\x03", 100_003))
+		c.Call("SET", "b", strings.Repeat("\x0e", 100_013))
+
+		f.Engine.SetMaxSteps(190_000)
+		for operator, want := range map[string]int{"AND": 100_003, "OR": 400_042, "XOR": 300_039} {
+			require.Equal(f.T, "100013", c.Do("BITOP "+operator+" c a b"))
+			require.Equal(f.T, strconv.Itoa(want), c.Do("BITCOUNT c"), operator)
+		}
+
+		f.Engine.SetMaxSteps(90_000)
+		require.Equal(f.T, "200004", c.Do("BITCOUNT a 1 -1"))
+	})
+}
+
 // The budget allows fewer than 40 copies.
 func TestOverwrite_CopiesOnce(t *testing.T) {
 	const script = `for i = 1, 200 do

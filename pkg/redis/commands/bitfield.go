@@ -243,12 +243,8 @@ func bitcount(c *executor.Call) resp.Reply {
 
 	firstBit, lastBit := start*unit, end*unit-1
 	window := value[firstBit/8 : lastBit/8+1]
-	c.Spend(int64(len(window)))
-
-	count := 0
-	for i := range len(window) {
-		count += bits.OnesCount8(window[i])
-	}
+	c.Spend(int64(len(window) / bitmapBytesPerStep))
+	count := countBits(window)
 
 	// The first and the last byte may be partly outside the range.
 	count -= bits.OnesCount8(window[0] >> (8 - firstBit%8))

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bytes"
+	"encoding/binary"
 	"math/bits"
 	"slices"
 	"strings"
@@ -11,6 +12,11 @@ import (
 )
 
 // This file implements the commands that combine and search whole bitmaps.
+
+const (
+	wordBytes          = 8 // are combined or counted at a time
+	bitmapBytesPerStep = 2
+)
 
 func keysAfterOperator(args []string) []string { return args[2:] }
 
@@ -39,7 +45,7 @@ func bitop(c *executor.Call) resp.Reply {
 		result = bytes.Repeat([]byte{0xff}, size)
 	}
 	for _, it := range sources {
-		c.Spend(int64(size))
+		c.Spend(int64(size / bitmapBytesPerStep))
 		combineBits(operator, result, it.Peek())
 	}
 
@@ -49,21 +55,38 @@ func bitop(c *executor.Call) resp.Reply {
 
 // combineBits applies an operator of BITOP to result and value, which counts as padded with zeros.
 func combineBits(operator string, result []byte, value string) {
+	if operator == "AND" {
+		clear(result[len(value):])
+	}
+
+	combine := func(a, b uint64) uint64 { return a ^ b }
 	switch operator {
 	case "AND":
-		for i := range len(value) {
-			result[i] &= value[i]
-		}
-		clear(result[len(value):])
+		combine = func(a, b uint64) uint64 { return a & b }
 	case "OR":
-		for i := range len(value) {
-			result[i] |= value[i]
-		}
-	default:
-		for i := range len(value) {
-			result[i] ^= value[i]
-		}
+		combine = func(a, b uint64) uint64 { return a | b }
 	}
+
+	for ; len(value) >= wordBytes; result, value = result[wordBytes:], value[wordBytes:] {
+		binary.LittleEndian.PutUint64(result, combine(binary.LittleEndian.Uint64(result), firstWord(value)))
+	}
+	for i := range len(value) {
+		result[i] = byte(combine(uint64(result[i]), uint64(value[i])))
+	}
+}
+
+// firstWord returns the first wordBytes of text in little-endian order.
+func firstWord(text string) uint64 { return binary.LittleEndian.Uint64([]byte(text[:wordBytes])) }
+
+// countBits returns the number of ones in value.
+func countBits(value string) (count int) {
+	for ; len(value) >= wordBytes; value = value[wordBytes:] {
+		count += bits.OnesCount64(firstWord(value))
+	}
+	for i := range len(value) {
+		count += bits.OnesCount8(value[i])
+	}
+	return count
 }
 
 // parseSearchRange is like [parseBitRange] for BITPOS, whose end is optional. Redis checks the unit before the end.
