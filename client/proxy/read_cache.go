@@ -47,7 +47,12 @@ func (p *proxy) cachedTxn(t *kv.Txn) *kv.TxnResult {
 		return nil
 	}
 
-	res := p.cluster.Map(t.Map).Router.CachedTxn(t, p.cache.Lookup)
+	router := p.cluster.Map(t.Map).Router
+	res := router.CachedTxn(t, p.cache.Lookup)
+	if res == nil && p.cache.Renew(t) {
+		res = router.CachedTxn(t, p.cache.Lookup)
+	}
+
 	if res == nil {
 		p.metrics.cacheMisses.Add(float64(len(t.Then)))
 	} else {

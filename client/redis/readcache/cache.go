@@ -41,6 +41,8 @@ const (
 	maxUnconfirmed = 12 * time.Millisecond
 	// expiryMargin exceeds the error of a table's expiry clock. Only the node serves a key that is due sooner.
 	expiryMargin = 20 * time.Millisecond
+	// minRenewedBytes is the size of entries from which an empty read costs far less than reading them again.
+	minRenewedBytes = 128 << 10
 )
 
 // Options configures [New]. All fields but Log are required.
@@ -77,6 +79,7 @@ type source struct {
 
 	askedAt     atomic.Int64 // uptime at which a read was last sent, or a renewal scheduled
 	confirmedAt atomic.Int64 // uptime at which a read was sent that the replica then served
+	isSlow      atomic.Bool  // the latest read took too long for any hit to follow
 }
 
 // New returns an empty cache.
@@ -130,6 +133,35 @@ func (c *Cache) Lookup(t *kv.Txn) *kv.TxnResult {
 	return &kv.TxnResult{Header: kv.Header{Revision: state.Revision}, Outcome: kv.Outcome{Succeeded: true, Ops: results}}
 }
 
+// Renew may be called after [Cache.Lookup] has missed, and reports whether another call may hit. If the keys of t are large
+// and unchanged, the cause is most likely a pause between reads, so it renews the read lease. Otherwise each GETBIT of an
+// application that reads only now and then would transfer the whole bitmap. It waits for at most maxUnconfirmed.
+func (c *Cache) Renew(t *kv.Txn) bool {
+	s := c.current.Load()
+	if s == nil || s.mapID != t.Map || s.isSlow.Load() {
+		return false
+	}
+
+	var bytes int64
+	for i, e := range s.entries.getAll(t.Then) {
+		if s.table.ChangedAfter(t.Then[i].Key, e.seq) {
+			return false
+		}
+		bytes += e.bytes
+	}
+	if bytes < minRenewedBytes {
+		return false
+	}
+
+	// A deadline would be passed to the node, and its expiry taken for a sign of an outage.
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer time.AfterFunc(maxUnconfirmed, cancel).Stop()
+
+	_, err := c.fetch(ctx, &kv.Txn{Map: t.Map, AllowReadLease: true})
+	return err == nil
+}
+
 // noteHit schedules what the node would have done for a real read.
 func (c *Cache) noteHit(s *source, uptime time.Duration) {
 	if uptime-time.Duration(s.askedAt.Load()) >= renewalInterval {
@@ -165,6 +197,7 @@ func (c *Cache) fetch(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	sentAt := int64(c.options.Uptime())
 	s.askedAt.Store(sentAt)
 	res, err := c.Service.Txn(ctx, t)
+	s.isSlow.Store(c.options.Uptime()-time.Duration(sentAt) > maxUnconfirmed)
 	if err != nil || res.Node != s.table.Address().Node {
 		return res, err
 	}

@@ -126,6 +126,44 @@ func TestLookup_StopsAtEachTimeLimit(t *testing.T) {
 	}
 }
 
+func TestRenew_SavesReadingLargeValueAfterPause(t *testing.T) {
+	large := strings.Repeat("x", minRenewedBytes)
+	slowRead := func(f *fixture) {
+		f.onRead = func() error {
+			f.uptime += maxUnconfirmed + ms
+			return nil
+		}
+		f.read("other")
+	}
+
+	for name, c := range map[string]struct {
+		value string
+		event func(*fixture)
+		reads int
+	}{
+		"unchanged": {large, func(*fixture) {}, 1},
+		"small":     {"v", func(*fixture) {}, 0},
+		"changed":   {large, func(f *fixture) { f.table.Invalidate("k", f.header.Seq+1) }, 0},
+		"slow link": {large, slowRead, 0},
+	} {
+		f := newFixture(t)
+		f.value = c.value
+		f.read("k")
+		c.event(f)
+		f.uptime += time.Second
+		require.False(t, f.hits("k"), name)
+
+		reads := 0
+		f.onRead = func() error {
+			reads++
+			return nil
+		}
+		require.Equal(t, c.reads == 1, f.cache.Renew(get("k")), name)
+		require.Equal(t, c.reads == 1, f.hits("k"), name)
+		require.Equal(t, c.reads, reads, name)
+	}
+}
+
 func TestLookup_MissesAfterEvent(t *testing.T) {
 	for name, event := range map[string]func(*fixture){
 		"one key changes": func(f *fixture) { f.table.Invalidate("b", f.header.Seq+1) },
