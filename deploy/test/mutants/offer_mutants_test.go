@@ -34,3 +34,19 @@ func TestOfferMutants(t *testing.T) {
 	caughtBy(t, tests, "TestOffers_DelayedAttemptHasNoEffect",
 		mutant.One("a retry is not a first attempt", "pkg/transport/routing/retry.go", "r.txn.IsFirstAttempt = false", ""))
 }
+
+func TestJointPopMutants(t *testing.T) {
+	const jointPops = redisEngine + "/joint_pops.go"
+
+	caughtBy(t, redisEngine, "TestJointPops_",
+		mutant.One("no waiter overtakes one for another key", jointPops, "!next.followsOnly(joined)", "false"),
+		mutant.One("an outage withdraws the offer", jointPops, "routing.WithWantedFunc(ctx, client.IsWanted)", "ctx"),
+		mutant.One("a failed watch replaces no element", redisEngine+"/blocking.go",
+			"err != nil && w.program.IsBlocked()", "err != nil"))
+}
+
+func TestSharedDraftMutants(t *testing.T) {
+	caughtBy(t, redisEngine, "TestOverwrite_",
+		mutant.One("a rollback restores the bytes", redisExecutor+"/undo.go", "a.Item.undoOverwrites(before)", ""),
+		mutant.One("a rollback ends the draft", redisExecutor+"/undo.go", "a.Item.draft = nil", ""))
+}
