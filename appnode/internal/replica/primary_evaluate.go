@@ -53,7 +53,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	footprint := e.latest.Footprint() // before the first request
 	for i := 0; i < len(writes); i++ {
 		w := writes[i]
-		isFull := open.bytes+len(buf)+b.copiedBytes > journal.BatchHeaderSize+maxBatchBytes ||
+		isFull := open.bytes+open.copiedBytes+len(buf)+b.copiedBytes > journal.BatchHeaderSize+maxBatchBytes ||
 			(open.steps+b.steps >= batchSteps && w.ctx != nil)
 		if isFull && !w.internal {
 			rest = writes[i:]

@@ -139,9 +139,10 @@ func (e *primaryEpoch) discardOpen(rejection error) {
 
 // batchUsage is what an open batch has used of a batch's limits.
 type batchUsage struct {
-	bytes      int // size of the records, and of the values that they copy
-	steps      int64
-	pacedBytes int64
+	bytes       int // size of the records
+	copiedBytes int
+	steps       int64
+	pacedBytes  int64
 }
 
 // usage returns the usage of an open batch, which is zero if b is nil.
@@ -149,10 +150,12 @@ func (b *batch) usage() batchUsage {
 	if b == nil {
 		return batchUsage{}
 	}
-	return batchUsage{bytes: len(b.buf) - journal.BatchHeaderSize + b.copiedBytes, steps: b.steps, pacedBytes: b.pacedBytes()}
+	return batchUsage{
+		bytes: len(b.buf) - journal.BatchHeaderSize, copiedBytes: b.copiedBytes, steps: b.steps, pacedBytes: b.pacedBytes(),
+	}
 }
 
 // hasRoom reports whether an open batch may take more writes.
 func (b *batch) hasRoom() bool {
-	return b.usage().bytes < maxBatchBytes && b.steps < batchSteps && time.Since(b.openedAt) < maxOpenTime
+	return b.usage().bytes+b.copiedBytes < maxBatchBytes && b.steps < batchSteps && time.Since(b.openedAt) < maxOpenTime
 }

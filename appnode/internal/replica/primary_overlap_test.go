@@ -366,3 +366,27 @@ func TestOverlap_RunsChainedOffers(t *testing.T) {
 		require.Equal(t, "2", b.appliedValue("n"))
 	})
 }
+
+// The values that an open batch has copied count toward its size, but need no space on the disk.
+func TestOverlap_ReservesNoSpaceForCopies(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		touch := func() *kv.Txn {
+			return &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "k", KeepValue: true, TTL: time.Hour}}}
+		}
+		a.write("k", strings.Repeat("v", 4*testSegment))
+		require.NoError(t, (<-a.sendAsync(touch())).err)
+		time.Sleep(time.Second)
+
+		// The existing segments have space for small records, but not for the value.
+		a.disk.FailAlways("journal prepare", syscall.ENOSPC)
+		require.NoError(t, (<-a.sendAsync(touch())).err)
+
+		syncing, release := stallOverlappedSync(a, nil)
+		open := a.sendAsync(touch())
+		require.Equal(t, 1, a.openWrites())
+		release()
+		require.NoError(t, (<-syncing).err)
+		require.NoError(t, (<-open).err)
+		f.requireSameState(a, b)
+	})
+}
