@@ -110,14 +110,20 @@ func (r *records) endJob(core *lockedCore, job *applyJob, rest chunk, err error)
 	r.publishWithin(core, 0)
 }
 
-// applierBacklog returns the size of the tail in bytes while the applier is busy, and otherwise 0.
-func (r *records) applierBacklog(_ *lockedCore) (bytes int) {
+// maxPendingLargeTxns limits the work that may wait for the applier to a second or two, because a failover has to wait for
+// it too. The limit in bytes is not enough: 64 MiB of patches can take ten seconds. See [primaryEpoch.isLarge].
+const maxPendingLargeTxns = 64
+
+// applierBacklog returns the tail's size in bytes and its number of large transactions while the applier is busy, and
+// otherwise zeros.
+func (r *records) applierBacklog(_ *lockedCore) (bytes, largeTxns int) {
 	if r.job == nil {
-		return 0
+		return 0, 0
 	}
 
 	for _, b := range r.tail {
 		bytes += len(b.chunk.data)
+		largeTxns += b.largeTxns
 	}
-	return bytes
+	return bytes, largeTxns
 }

@@ -98,3 +98,31 @@ func TestApplier_BoundsWorkUnderLock(t *testing.T) {
 		})
 	}
 }
+
+// A few megabytes of patches can take many seconds to apply, and a failover would have to wait for that.
+func TestApplier_BoundsPendingWork(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		p := newPatcher(a, 1000)
+		f.requireSameState(a, b)
+
+		records := b.replica.records
+		core := b.replica.core.lock()
+		records.job = new(applyJob) // never completes
+		core.unlock()
+
+		before := b.seq()
+		for range maxPendingLargeTxns + 5 {
+			a.withEpoch(func(e *primaryEpoch) { e.stepsSinceLarge = batchSteps }) // as after some patches of large values
+			require.NoError(t, (<-a.sendAsync(p.next())).err)
+		}
+		require.Equal(t, before+maxPendingLargeTxns, b.seq())
+		require.Equal(t, []string{"a"}, f.registry.inSync())
+
+		core = b.replica.core.lock()
+		records.job = nil
+		records.publish(core)
+		core.unlock()
+		f.registry.waitInSync("a", "b")
+		f.requireSameState(a, b)
+	})
+}
