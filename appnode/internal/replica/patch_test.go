@@ -10,6 +10,8 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/offer"
+	"understudy.example/pkg/sys/version"
 )
 
 // patcher changes one byte of a key's value at a time.
@@ -55,29 +57,39 @@ func TestPatches_ReachChainedStandbys(t *testing.T) {
 	})
 }
 
-// The history is compacted only between batches, so one batch must not expand without limit.
+// The history is compacted only between batches, so one batch must not expand without limit. The size of an offer does not
+// reveal how much it writes.
 func TestBatch_CountsResultsOfPatches(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		const size = maxBatchBytes / 4
-		p := newPatcher(a, size)
+		a.write("k", strings.Repeat(".", size))
 
-		release := stall(t, b, "journal sync")
+		// The offers queue up during the first one's fsync, and then cannot commit.
+		release, resumePrimary := stall(t, b, "journal sync"), stall(t, a, "journal sync")
 		var results []<-chan outcome
-		for range 12 {
-			results = append(results, a.sendAsync(p.next()))
+		for i := range 12 {
+			o := offer.Offer{
+				Header:   offer.Header{Release: version.Build(), Connection: uint64(1 + i), Serial: 1},
+				Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"setrange", "k", fmt.Sprint(i), "x"}}}}},
+			}
+			results = append(results, a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}))
 		}
+		resumePrimary()
+		f.settle()
 
 		core := a.replica.core.lock()
+		largest := 0
 		for _, b := range a.replica.records.tail {
-			require.LessOrEqual(t, b.copiedBytes, maxBatchBytes+size)
+			largest = max(largest, b.copiedBytes)
 		}
 		uncommitted := a.replica.primary.current.uncommittedBytes
 		core.unlock()
+		require.Equal(t, maxBatchBytes, largest)
 		require.Greater(t, uncommitted, maxBatchBytes)
 
 		release()
 		for _, done := range results {
-			require.NoError(t, (<-done).err)
+			requireVerdict(t, offer.Complete, done)
 		}
 		f.requireSameState(a, b)
 	})

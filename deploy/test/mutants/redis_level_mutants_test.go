@@ -15,7 +15,7 @@ func TestRedisLevelMutants(t *testing.T) {
 	caughtBy(t, "./pkg/store", "TestPatch_",
 		mutant.One("a patch waits for the level", "pkg/store/patch.go", "if !c.keepsPatches {", "if false {"),
 		mutant.One("a patch's result is verified", "pkg/kv/patch.go",
-			"checksum(value.String()) != binary.LittleEndian.Uint32([]byte(sum))", `sum == ""`))
+			"|| checksum(value.String()) !=", "|| false && checksum(value.String()) !="))
 	caughtBy(t, "./appnode/internal/replica", "TestBatch_CountsResultsOfPatches",
 		mutant.One("a batch counts what it expands", "appnode/internal/replica/primary_evaluate.go", "len(buf)+b.copiedBytes", "len(buf)"))
 	caughtBy(t, redisEngine, "TestCommit_DoesNotPatch",
