@@ -28,14 +28,18 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// storedClusters lists the releases that have a cluster.zip, written by [TestStoredCluster_Write]. See testdata/README.md.
+// storedClusters lists the folders that have a cluster.zip, written by [TestStoredCluster_Write]. See testdata/README.md.
 var storedClusters = []struct {
-	release     string
+	folder      string
 	level       protocol.FeatureLevel
 	stateFormat byte // of the map's snapshot
 }{
-	{release: "0.12.0", level: 3, stateFormat: 11},
+	{folder: "release-0.12.0", level: 3, stateFormat: 11},
+	{folder: "level-4", level: 4, stateFormat: 12},
 }
+
+// patchedText replaces some dots of a string after the snapshot. From feature level 4, the journal has only a patch for that.
+const patchedText = "patched later"
 
 // Every stored cluster has this cache database, and these settings. The first setting is in the registry's snapshot, and
 // the second only in its log.
@@ -95,14 +99,17 @@ func TestOldFiles_StoredClusterIsIntact(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, stored := range storedClusters {
-		archive := openArchive(t, filepath.Join("testdata", "release-"+stored.release, "cluster.zip"))
+		archive := openArchive(t, filepath.Join("testdata", stored.folder, "cluster.zip"))
 		var want storedContents
 		require.NoError(t, json.Unmarshal(readStored(t, archive, "contents.json"), &want))
 
-		t.Run(stored.release+"/formats", func(t *testing.T) {
+		t.Run(stored.folder+"/formats", func(t *testing.T) {
 			requireAllFormats(t, archive, stored.stateFormat, want)
+			if stored.level >= protocol.LevelRedisWrites {
+				requirePatch(t, archive)
+			}
 		})
-		t.Run(stored.release+"/data directories", func(t *testing.T) {
+		t.Run(stored.folder+"/data directories", func(t *testing.T) {
 			f := startCluster(t, withStoredCluster(archive))
 			status, err := f.Status(t.Context())
 			require.NoError(t, err)
@@ -125,7 +132,7 @@ func TestOldFiles_StoredClusterIsIntact(t *testing.T) {
 
 			f.joinWith(string(readStored(t, archive, "token")))
 		})
-		t.Run(stored.release+"/backup", func(t *testing.T) {
+		t.Run(stored.folder+"/backup", func(t *testing.T) {
 			f := startCluster(t, withSecretsFrom(archive, "backup.jsonl.gz", "shop.login", "audit.login"))
 			f.mustRun(binaries.Client, "backup", "restore", filepath.Join(f.Dir(), "backup.jsonl.gz"))
 			requireKeys(t, storedContents{Time: want.Time, Keys: restorable(want.Keys)}, restorable(f.describeKeys()))
@@ -312,6 +319,20 @@ func requireAllFormats(t *testing.T, archive fs.FS, stateFormat byte, contents s
 		_, found := view.Get("later:string")
 		require.False(t, found, "the journal has no record after the snapshot")
 	}
+}
+
+// requirePatch checks that a journal has [patchedText], but not the value around it.
+func requirePatch(t *testing.T, archive fs.FS) {
+	t.Helper()
+	files, err := fs.Glob(archive, "app1/maps/0/*")
+	require.NoError(t, err)
+
+	var journal []byte
+	for _, file := range files {
+		journal = append(journal, readStored(t, archive, file)...)
+	}
+	require.True(t, bytes.Contains(journal, []byte(patchedText)))
+	require.False(t, bytes.Contains(journal, []byte("..."+patchedText)))
 }
 
 // hasPages reports whether the collection with the given root has a page in database 0.

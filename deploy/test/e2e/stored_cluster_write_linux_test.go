@@ -122,6 +122,8 @@ func (w clusterWriter) writeBeforeSnapshot(c redisConn) {
 	w.must("redis", "cache", "--db", fmt.Sprint(storedCache), "--size", "2MiB")
 
 	c.must(w.t, "SELECT", 0)
+	c.must(w.t, "CONFIG", "SET", "notify-keyspace-events", "EA") // Changes then keep their events.
+	c.must(w.t, "SET", "patched:string", compressible(6, 2000), "PXAT", time.Now().Add(90*year).UnixMilli())
 	w.writeCollections(c, "small:", 9, 10)
 	w.writeCollections(c, "paged:", pagedElements, pagedBytes)
 	w.writeStrings(c, "small:")
@@ -162,6 +164,7 @@ func (w clusterWriter) writeAfterSnapshot(c redisConn) {
 	w.writeCollections(c, "later:", 9, 10)
 	w.writeStrings(c, "later:")
 	c.must(w.t, "ZADD", "later:large:zset", 1, compressible(5, largeBytes))
+	c.must(w.t, "SETRANGE", "patched:string", 1000, patchedText)
 	c.must(w.t, "LSET", "paged:list", 100, "later")
 	c.must(w.t, "HSET", "paged:hash", 100, "later")
 	c.must(w.t, "SADD", "paged:set", "later")
