@@ -7,8 +7,8 @@ import (
 
 // This file encodes the fields of operations that need feature level 4. See [Decoder].
 
-// kindExtension precedes an operation that has such fields. It is followed by flags, by the fields that they select, and then
-// by the operation's ordinary encoding.
+// kindExtension precedes an operation that has such fields. It is followed by flags, by the fields that they select, and
+// then by the operation's ordinary encoding.
 const kindExtension = 11
 
 // Flags after [kindExtension].

@@ -46,7 +46,7 @@ func (d *Decoder) Txn() *Txn {
 // errWrite aborts a skimming decoder at the first write.
 var errWrite = errors.New("transaction contains a write")
 
-// TxnWrites is like [Txn.Writes] for an encoded transaction request, but does not allocate the transaction's items. It
+// TxnWrites is like [Txn.Writes] for an encoded transaction request, but does not keep the transaction's items. It
 // returns false if text is malformed or exceeds the size limit before its first write, in which case [Decoder.Txn]
 // fails at the same offset.
 func TxnWrites(text string) bool {
