@@ -187,6 +187,21 @@ func TestOverwrite_IsUndoneInDraftOfEarlierProgram(t *testing.T) {
 	}
 }
 
+// A script edits the draft of an earlier program, and uses the string as a key. The round keeps that key's item after the
+// script's rollback, so the rollback must not turn it into the item of another key.
+func TestOverwrite_RollbackPreservesEscapedString(t *testing.T) {
+	const script = `redis.call('setrange', 's', 0, 'b'); redis.call('get', redis.call('get', 's')); redis.call('get', '')`
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, dots := f.Connect(), strings.Repeat(".", 200)
+		c.Call("MSET", "s", "."+dots, "a"+dots, "first", "b"+dots, "second")
+
+		appending := `EVAL "return redis.call('append', ARGV[1], '!')" 0 a` + dots
+		require.Regexp(f.T, `^201; -LIMIT .*; 6$`, c.Do("SETRANGE s 0 a", `EVAL "`+script+`" 1 s`, appending))
+		require.Equal(f.T, `["first!" "second"]`, c.Call("MGET", "a"+dots, "b"+dots))
+	})
+}
+
 func TestOverwrite_PreservesSlicesOfLargeString(t *testing.T) {
 	const script = `redis.call('setrange', 's', 2e6, '.'); redis.call('setrange', 's', 0, 'first')
 local slice = redis.call('getrange', 's', 0, -1); redis.call('set', 'copy', slice)

@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"strings"
 	"unsafe"
 
 	"understudy.example/pkg/redis/resp"
@@ -32,6 +33,18 @@ func (i *Item) undoOverwrites(before *Item) {
 	for o := i.overwrites; o != before.overwrites; o = o.previous {
 		copy(o.place, o.old)
 	}
+}
+
+// endDraft makes the item's string immutable, so that the caller may keep it.
+//
+// A string with overwrites needs a copy, because a rollback would modify it. A script can use the string as a key, whose item
+// stays in the workspace after the rollback, and would then be taken for that of another key.
+func (i *Item) endDraft() {
+	if i.isVolatile {
+		i.newValue.Text = strings.Clone(i.newValue.Text)
+		i.isVolatile = false
+	}
+	i.draft = nil
 }
 
 // DraftBytes returns the length of the item's string if that can be modified in place, and otherwise 0.
@@ -79,5 +92,6 @@ func (c *Call) Overwrite(it *Item, offset int, text string) int {
 
 	it.Store(unsafe.String(unsafe.SliceData(d.bytes), len(d.bytes)))
 	it.draft = d
+	it.isVolatile = d.recordBytes > 0
 	return len(d.bytes)
 }

@@ -18,6 +18,7 @@ type Item struct {
 	newValue     collection.Value
 	draft        *draft     // backs newValue.Text, or is nil
 	overwrites   *overwrite // the latest, or nil
+	isVolatile   bool       // a rollback may modify newValue.Text, even if the draft has ended
 	ttlChanged   bool
 	newExpiry    Expiry
 	discarded    []collection.ID // collections whose pages the commit deletes
@@ -38,7 +39,7 @@ func NewItem(key string, stored Stored) *Item {
 
 // Contents returns the value, which is an empty string if the key is missing. Only a command may call it.
 func (i *Item) Contents() collection.Value {
-	i.draft = nil // The caller may keep the string.
+	i.endDraft()
 	return i.peekContents()
 }
 
@@ -71,7 +72,7 @@ func (i *Item) Collection() *collection.Collection {
 
 // Value is like [Item.Contents] for a string. It raises an error for another type.
 func (i *Item) Value() string {
-	i.draft = nil // The caller may keep the string.
+	i.endDraft()
 	return i.Peek()
 }
 
@@ -138,6 +139,7 @@ func (i *Item) StoreContents(value collection.Value) {
 	i.Exists = true
 	i.newValue = value
 	i.draft = nil
+	i.isVolatile = false
 	i.valueChanged = true
 	i.writes++
 }
