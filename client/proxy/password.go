@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/textfile"
 )
 
 const (
@@ -58,7 +59,12 @@ func ParsePasswords(name, text string) (passwords []string, err error) {
 		return nil, fmt.Errorf("%s is larger than %d bytes: remove the unused passwords", name, maxPasswordFileBytes)
 	}
 
-	for line := range strings.Lines(text) {
+	decoded, err := textfile.Decode([]byte(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s, %w", name, err)
+	}
+
+	for line := range strings.Lines(string(decoded)) {
 		if password := strings.TrimSpace(line); password != "" {
 			passwords = append(passwords, password)
 		}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -48,8 +49,15 @@ func ReadPasswordFile(ctx context.Context, s Session, name string) (string, erro
 		in = f
 	}
 
-	text, err := ReadInput(ctx, in, maxPasswordFileBytes)
-	return string(text), err
+	data, err := ReadInput(ctx, in, maxPasswordFileBytes)
+	if err != nil {
+		return "", err
+	}
+	text, err := textfile.Decode(data)
+	if err != nil {
+		return "", fmt.Errorf("%s, %w", name, err)
+	}
+	return string(text), nil
 }
 
 // ErrNotRegular is wrapped by the error of [ReadLoginFile] for the operator's own pipe or device.

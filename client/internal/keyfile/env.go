@@ -1,33 +1,25 @@
 package keyfile
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"regexp"
 	"strings"
-	"unicode/utf8"
-
-	"github.com/hashicorp/go-envparse"
 )
 
 // There is no standard for *.env files. Shells, Compose, systemd and the dotenv libraries agree only on simple lines:
-// A=p#1 is "p" for some and "p#1" for others, and some strip the quotes in A={"b":1}.
-//
-// Package envparse never expands variables, but it silently picks one interpretation. It also drops the last byte of
-// A=ö if a comment follows, and does not support multiline values. envEntry therefore delimits each entry and accepts
-// only unambiguous forms, and the library parses each entry separately, without its comment.
+// A=p#1 is "p" for some and "p#1" for others, and some strip the quotes in A={"b":1}. A library would silently pick one
+// interpretation, so envEntry accepts only the unambiguous forms.
 var envEntry = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([^\s=#]+)[ \t]*=(?:[ \t]*(` +
 	`'[^']*'|` +
 	`"(?:[^"\\]|\\["\\nrt])*"|` +
 	`[^\s'"#\x60](?:[^\n'"#]*[^\s'"#])?` + // unquoted; some parsers treat a backquote as a quote
 	`))?(?:[ \t]+#.*|[ \t]*)(?:\n|$)`)
 
-// The library rejects literal newlines and tabs in values, so they are escaped. Escapes work only in double quotes, but
-// the library concatenates differently quoted parts.
 var (
-	escapeInDoubleQuotes = strings.NewReplacer("\n", `\n`, "\t", `\t`)
-	escapeInSingleQuotes = strings.NewReplacer("\n", `'"\n"'`, "\t", `'"\t"'`)
+	envName      = regexp.MustCompile(`^[\pL\pM\pN_./-]+$`)
+	envControl   = regexp.MustCompile(`[\x00-\x08\x0b-\x1f]`)
+	envUnescaper = strings.NewReplacer(`\n`, "\n", `\r`, "\r", `\t`, "\t", `\"`, `"`, `\\`, `\`)
 )
 
 var errAmbiguousEnv = errors.New(`expected KEY=value; quote values that contain #, \ or quotes: ` +
@@ -44,10 +36,10 @@ func readEnv(p *pairs, data []byte) error {
 		}
 		key, value, length, err := firstEnvEntry(text)
 		if err != nil {
-			return &lineError{lineNumber, err.Error()}
+			return lineError(lineNumber, err)
 		}
 		if err := p.set(key, value); err != nil {
-			return &lineError{lineNumber, err.Error()}
+			return lineError(lineNumber, err)
 		}
 		text, lineNumber = text[length:], lineNumber+strings.Count(text[:length], "\n")
 	}
@@ -59,36 +51,21 @@ func readEnv(p *pairs, data []byte) error {
 // never include the value, which is often a password.
 func firstEnvEntry(text string) (key, value string, length int, err error) {
 	match := envEntry.FindStringSubmatch(text)
-	if line, _, _ := strings.Cut(text, "\n"); match == nil && utf8.ValidString(line) {
+	if match == nil {
 		return "", "", 0, errAmbiguousEnv
 	}
-	if match == nil || !utf8.ValidString(match[1]+match[2]) {
-		return "", "", 0, errNotUTF8
-	}
-	key, value = match[1], match[2]
-	switch {
+
+	switch key, value = match[1], match[2]; {
+	case !envName.MatchString(key):
+		return "", "", 0, fmt.Errorf("key %q may have only letters, digits and _./-: correct it, or use JSON", truncate(key))
+	case envControl.MatchString(value):
+		return "", "", 0, errors.New("the value has a control character: remove it, or use JSON")
 	case strings.HasPrefix(value, `"`):
-		value = escapeInDoubleQuotes.Replace(value)
+		value = envUnescaper.Replace(value[1 : len(value)-1])
 	case strings.HasPrefix(value, `'`):
-		value = escapeInSingleQuotes.Replace(value)
+		value = value[1 : len(value)-1]
 	case strings.HasSuffix(value, `\`): // a line continuation in shells and systemd
 		return "", "", 0, errAmbiguousEnv
-	default: // unquoted, the library would trim spaces such as U+00A0
-		value = escapeInSingleQuotes.Replace("'" + value + "'")
-	}
-	values, err := envparse.Parse(strings.NewReader(key + "=" + value))
-	if parseErr, ok := errors.AsType[*envparse.ParseError](err); ok {
-		err = parseErr.Err // the library's line number is always 1
-	}
-	if errors.Is(err, bufio.ErrTooLong) {
-		return "", "", 0, errors.New("*.env entries must be smaller than 64 KiB: use JSON for larger values")
-	}
-	if err != nil {
-		return "", "", 0, fmt.Errorf("%w: correct it, or use JSON", err)
-	}
-	value, ok := values[key]
-	if !ok { // the library trimmed the key
-		return "", "", 0, fmt.Errorf("key %q has leading or trailing whitespace: remove it", truncate(key))
 	}
 	return key, value, len(match[0]), nil
 }

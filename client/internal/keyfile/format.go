@@ -37,9 +37,12 @@ func (f *Format) Set(name string) error {
 // however, the first "=" is never outside a string. Trying JSON first and falling back to lines would turn malformed
 // JSON into keys.
 var (
-	jsonPrefix  = regexp.MustCompile(`^\s*(\[\s*)?\{\s*("|\}\s*$|$)`)
+	jsonPrefix  = regexp.MustCompile(`^` + jsonGap + `(\[\s*)?\{` + jsonGap + `("|\}\s*$|$)`)
 	objectAsKey = regexp.MustCompile(`^\s*(\[\s*)?\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
 )
+
+// jsonGap matches whitespace and comments. JSON has no comments, but the error should say so and not name another format.
+const jsonGap = `(\s|//.*\n|/\*(?s:.*?)\*/)*`
 
 // head returns the prefix of data that is used for format detection.
 func head(data []byte) []byte { return data[:min(len(data), 4096)] }
@@ -48,12 +51,13 @@ func head(data []byte) []byte { return data[:min(len(data), 4096)] }
 var errCSVFile = errors.New("CSV files are not supported: convert it to key=value lines or JSON, " +
 	"or pass --format if it is not CSV; " + storeWholeAdvice)
 
-// detect recognizes JSON by its content, and the other formats by the file's name.
+// detect recognizes the formats by the file's name, and JSON also by its content.
 func detect(name string, data []byte) (Format, error) {
 	switch base := strings.ToLower(filepath.Base(name)); {
 	case strings.HasSuffix(base, ".csv"):
 		return "", errCSVFile
-	case jsonPrefix.Match(head(data)) && !objectAsKey.Match(head(data)), json.Valid(data):
+	case slices.Contains([]string{".json", ".jsonc", ".json5"}, filepath.Ext(base)),
+		jsonPrefix.Match(head(data)) && !objectAsKey.Match(head(data)), json.Valid(data):
 		return JSON, nil
 	case strings.HasSuffix(base, ".properties"):
 		return Properties, nil
@@ -86,8 +90,6 @@ func checkText(format Format, data []byte) error {
 		bytes.Contains(data, []byte("\n"+byteOrderMark)),
 		bytes.Contains(data, []byte("\r"+byteOrderMark)):
 		return errExtraMark
-	case bytes.Contains(data[:min(len(data), 2)], []byte{0}): // UTF-16 without a byte order mark
-		return errNotUTF8
 	case xmlPrefix.Match(head(data)), xmlElement.Match(data):
 		return errXMLFile
 	case format != Properties && crLineEnding.Match(data): // Java defines CR as a line ending.

@@ -1,7 +1,7 @@
 package keyfile
 
 import (
-	"errors"
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -61,10 +61,8 @@ func TestParse_RejectsInvalidLines(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			_, err := values(t, "f", tt.file)
-			lineErr, ok := errors.AsType[*lineError](err)
-			require.True(t, ok, "%v", err)
-			require.Equal(t, tt.line, lineErr.Line)
-			require.Contains(t, lineErr.Reason, tt.wantErr)
+			require.ErrorContains(t, err, fmt.Sprintf("line %d: ", tt.line))
+			require.ErrorContains(t, err, tt.wantErr)
 		})
 	}
 }
@@ -74,12 +72,11 @@ func FuzzParse(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, file string) {
-		m, err := parsePairs([]byte(file))
-		if err != nil {
-			require.Nil(t, m)
+		p := newPairs()
+		if err := readLines(p, []byte(file)); err != nil {
 			return
 		}
-		for k, v := range m {
+		for k, v := range p.values {
 			require.NoError(t, kv.CheckKey(k))
 			require.True(t, utf8.ValidString(v))
 			require.Regexp(t, regexp.QuoteMeta(k)+`(=|[ \t]+=[ \t]*)`+regexp.QuoteMeta(v), file)

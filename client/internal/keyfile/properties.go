@@ -1,14 +1,12 @@
 package keyfile
 
 import (
-	"bytes"
 	"errors"
 	"iter"
 	"regexp"
 	"strconv"
 	"strings"
 	"unicode/utf16"
-	"unicode/utf8"
 
 	"github.com/magiconair/properties"
 )
@@ -19,33 +17,17 @@ import (
 // middle of a key, and it decodes a surrogate pair such as \uD83D\uDE00 as two U+FFFD. It also hides duplicate keys.
 // The library is therefore given one logical line at a time, with surrogates already decoded.
 func readProperties(p *pairs, data []byte) error {
-	if bytes.IndexByte(data, 0) >= 0 { // probably UTF-16, which would pass as ISO-8859-1
-		return errNotUTF8
-	}
-	text := string(data)
-	if !utf8.Valid(data) { // the same fallback as in Java's resource bundles
-		text = fromLatin1(data)
-		p.notes = append(p.notes, "the file is not valid UTF-8; reading it as ISO-8859-1")
-	}
-	for lineNumber, line := range logicalLines(text) {
+	for lineNumber, line := range logicalLines(string(data)) {
 		key, value, err := parseProperty(line)
 		if err != nil {
-			return &lineError{lineNumber, err.Error()}
+			return lineError(lineNumber, err)
 		}
 		if err := p.set(key, value); err != nil {
-			return &lineError{lineNumber, err.Error()}
+			return lineError(lineNumber, err)
 		}
 	}
 	p.addNote(duplicateKeysNote, p.replaced)
 	return nil
-}
-
-func fromLatin1(data []byte) string {
-	var text strings.Builder
-	for _, b := range data {
-		text.WriteRune(rune(b))
-	}
-	return text.String()
 }
 
 // logicalLines yields each logical line with its starting line number, skipping comments and blank lines. An odd number

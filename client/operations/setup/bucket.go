@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -64,6 +65,9 @@ func readBucket(o Options) (Bucket, error) {
 	}
 	defer f.Close()
 	key, err := io.ReadAll(io.LimitReader(f, maxBucketKeyBytes+1))
+	if err == nil && len(key) <= maxBucketKeyBytes {
+		key, err = textfile.Decode(key)
+	}
 	if err != nil {
 		return Bucket{}, fmt.Errorf("read --bucket-key-file: %w", err)
 	}

@@ -12,6 +12,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/sys/wake"
 )
 
@@ -144,6 +145,9 @@ func (p *proxySession) redisURL(address string) (string, error) {
 
 	file := p.passwordFile()
 	text, err := safepath.ReadFile(p.changes.path(file))
+	if err == nil {
+		text, err = textfile.Decode(text)
+	}
 	if err != nil {
 		return "", fmt.Errorf("read the local password: %w", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/textfile"
 )
 
 const (
@@ -55,7 +56,11 @@ func readKey(file string) (key, error) {
 	if len(data) > maxKeyFile {
 		return key{}, fmt.Errorf("%s exceeds %d bytes: it must contain only %s", file, maxKeyFile, form)
 	}
-	lines := keyFile.FindStringSubmatch(string(data))
+	text, err := textfile.Decode(data)
+	if err != nil {
+		return key{}, fmt.Errorf("%s, %w", file, err)
+	}
+	lines := keyFile.FindStringSubmatch(string(text))
 	if lines == nil {
 		return key{}, fmt.Errorf("%s must contain %s", file, form)
 	}

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/textfile"
 )
 
 func TestReadKey_ParsesAndValidatesFile(t *testing.T) {
@@ -16,6 +18,7 @@ func TestReadKey_ParsesAndValidatesFile(t *testing.T) {
 	for content, want := range map[string]key{
 		"ID\nhush":                     {"ID", "hush", "us-east-1", ""},
 		" ID \r\n\r\nh/u+s=\r\nauto\n": {"ID", "h/u+s=", "auto", ""},
+		"\uFEFFID\nhush":               {"ID", "hush", "us-east-1", ""},
 		"ID\nhush\n" + token:           {"ID", "hush", "us-east-1", token},
 		"ID\nhush\nauto\n" + token:     {"ID", "hush", "auto", token},
 		padded(maxKeyFile - 1):         {"ID", "hush", "us-east-1", ""},
@@ -26,13 +29,14 @@ func TestReadKey_ParsesAndValidatesFile(t *testing.T) {
 		require.Equal(t, want, got)
 	}
 	for _, content := range []string{
-		"", "hush\n", "ID\nhush\nauto\nmore", "ID=hush\nSECRET=hush", "[default]\nid = ID\nsecret = hush", "ID\nhush\x00",
-		"\uFEFFID\nhush", "ID\nhush\neu.west", "ID\nhush\n" + token + "\n" + token, padded(maxKeyFile + 1),
+		"", "hush\n", "ID\nhush\nauto\nmore", "ID=hush\nSECRET=hush", "[default]\nid = ID\nsecret = hush", "ID\nhush\x01",
+		"ID\nhush\neu.west", "ID\nhush\n" + token + "\n" + token, padded(maxKeyFile + 1),
 	} {
 		err := CheckKeyFile(writeKey(t, content))
 		require.ErrorContains(t, err, "the access key ID, the secret, and optionally a region and a session token, one per line", "%q", content)
 		require.NotContains(t, err.Error(), "hush")
 	}
+	require.ErrorIs(t, CheckKeyFile(writeKey(t, "I\x00D\x00")), textfile.ErrNUL)
 	require.ErrorContains(t, CheckKeyFile(""), "-bucket-key-file")
 	require.ErrorContains(t, CheckKeyFile(filepath.Join(t.TempDir(), "none")), "no such file")
 	require.ErrorContains(t, CheckKeyFile("/dev/zero"), "must be a regular file")

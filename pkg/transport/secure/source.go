@@ -2,6 +2,7 @@ package secure
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/sys/wake"
 )
 
@@ -49,7 +51,7 @@ func (s *fileSource[T]) read() (changed bool, err error) {
 	}
 	var value T
 	if err == nil {
-		value, err = s.parse(texts)
+		value, err = s.decodeAndParse(texts)
 	}
 	if err != nil {
 		if err.Error() == s.lastErr {
@@ -60,6 +62,24 @@ func (s *fileSource[T]) read() (changed bool, err error) {
 	}
 	s.value, s.lastTexts, s.lastErr = value, texts, ""
 	return true, nil
+}
+
+// decodeAndParse blames an invalid encoding only if the files cannot be used. It may be confined to a comment.
+func (s *fileSource[T]) decodeAndParse(files [][]byte) (T, error) {
+	var encodingErr error
+	texts := make([][]byte, len(files))
+	for i, data := range files {
+		var err error
+		if texts[i], err = textfile.Decode(data); err != nil {
+			encodingErr = fmt.Errorf("%s, %w", s.files[i], err)
+		}
+	}
+
+	value, err := s.parse(texts)
+	if err != nil {
+		return value, cmp.Or(encodingErr, err)
+	}
+	return value, nil
 }
 
 // reload is like read, but logs any error. The source must already have a value.
