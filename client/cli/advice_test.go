@@ -179,6 +179,7 @@ func containsAdvice(name string) bool {
 var notCommands = []string{
 	"understudy ca v1", // a key derivation label
 	"understudy commands that",
+	"understudy --prepare-settings", // main handles it for the units
 }
 
 func TestAdvisedCommands_Exist(t *testing.T) {

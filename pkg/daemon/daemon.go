@@ -24,6 +24,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/spool"
 )
@@ -43,6 +44,11 @@ func (o Options) common() Options { return o }
 func Main[O Settings](args []string, stderr io.Writer, name string,
 	options func(args []string, stderr *spool.Writer) (O, error), run func(context.Context, O) error,
 ) int {
+	checkSetting := settingCheck(options)
+	if envfile.IsPrepare(args) {
+		return envfile.Main(args, checkSetting, stderr)
+	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	out, restore := PrepareProcess(stderr)
@@ -61,6 +67,7 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 	}
 
 	if check := o.common().restart; check != nil {
+		check.checkSetting = checkSetting
 		check.parse = func(settings []string) (*pflag.FlagSet, error) {
 			discard := spool.New(io.Discard)
 			defer discard.Close()

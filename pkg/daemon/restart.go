@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/secure"
@@ -37,13 +38,15 @@ type restartCheck struct {
 	program string // the path of the binary
 	flags   *pflag.FlagSet
 	// parse validates the daemon's command line with settings in front of it, and returns the resulting flags.
-	parse func(settings []string) (*pflag.FlagSet, error)
+	parse        func(settings []string) (*pflag.FlagSet, error)
+	checkSetting envfile.Check
 
 	// Only what existed at the start can go missing. A directory service may provide the account, and a drop-in the
 	// settings.
 	hadAccount, hadSettings bool
 
-	fault atomic.Pointer[wire.RestartFault]
+	fault    atomic.Pointer[wire.RestartFault]
+	unusable atomic.Pointer[wire.UnusableSettings]
 }
 
 // newRestartCheck returns nil unless the process runs in the package's unit for kind.
@@ -70,8 +73,16 @@ func (o Options) RestartFault() *wire.RestartFault {
 	return o.restart.fault.Load()
 }
 
-// CheckRestart keeps [Options.RestartFault] current until ctx is done. It returns immediately unless [Main] runs in one
-// of the package's units.
+// UnusableSettings returns lines that one of this machine's units could not use, or nil. It does not block.
+func (o Options) UnusableSettings() *wire.UnusableSettings {
+	if o.restart == nil {
+		return nil
+	}
+	return o.restart.unusable.Load()
+}
+
+// CheckRestart keeps [Options.RestartFault] and [Options.UnusableSettings] current until ctx is done. It returns
+// immediately unless [Main] runs in one of the package's units.
 func (o Options) CheckRestart(ctx context.Context) error {
 	c := o.restart
 	if c == nil {
@@ -84,6 +95,8 @@ func (o Options) CheckRestart(ctx context.Context) error {
 
 	var previous wire.RestartFault
 	for wake.Sleep(ctx, wake.Until(restartInterval)) == nil {
+		c.unusable.Store((*wire.UnusableSettings)(envfile.FirstReport(c.root)))
+
 		fault, err := c.check()
 		switch reported := c.fault.Load(); {
 		case err == nil:
@@ -117,12 +130,12 @@ func (c *restartCheck) check() (wire.RestartFault, error) {
 
 	var fault wire.RestartFault
 	flags.Visit(func(f *pflag.Flag) {
-		if placeholder, _ := pflag.UnquoteUsage(f); placeholder != "file" || err != nil {
+		if err != nil {
 			return
 		}
 
 		name := f.Value.String()
-		switch err = checkFile(name, f.Name == "secret-file"); {
+		switch err = checkFile(f); {
 		case err == nil:
 		case errors.Is(err, fs.ErrPermission) && slices.Contains(chownedFiles, name):
 			err = nil
@@ -148,7 +161,7 @@ func (c *restartCheck) parseSettings() (*pflag.FlagSet, error) {
 		return nil, err
 	}
 
-	variables := systemd.ParseEnvironment(string(text))
+	variables := envfile.Variables(envfile.Usable(envfile.Text(text), c.checkSetting))
 	var settings []string
 	c.flags.VisitAll(func(f *pflag.Flag) {
 		if v := variables[variableFor(f.Name)]; v.IsCertain && v.Value != "" {
@@ -158,10 +171,15 @@ func (c *restartCheck) parseSettings() (*pflag.FlagSet, error) {
 	return c.parse(settings)
 }
 
-// checkFile returns an error if the daemon could not load a file that a flag names.
-func checkFile(name string, isSecret bool) error {
+// checkFile returns an error if the daemon could not load the file that a flag names, if any.
+func checkFile(f *pflag.Flag) error {
+	name := f.Value.String()
+	if placeholder, _ := pflag.UnquoteUsage(f); placeholder != "file" || name == "" {
+		return nil
+	}
+
 	info, err := os.Stat(name)
-	if name == "" || (err == nil && !info.Mode().IsRegular()) {
+	if err == nil && !info.Mode().IsRegular() {
 		return nil // A pipe can be read only once.
 	}
 	if err != nil {
@@ -169,7 +187,7 @@ func checkFile(name string, isSecret bool) error {
 	}
 
 	text, err := os.ReadFile(name)
-	if err != nil || !isSecret {
+	if err != nil || f.Name != "secret-file" {
 		return err
 	}
 	_, err = secure.ParseSecret(name, text)

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
@@ -57,6 +58,16 @@ func (n *packagedNode) afterChecks(count time.Duration) *wire.RestartFault {
 	return n.RestartFault()
 }
 
+// commonOptions is a daemon without flags of its own.
+type commonOptions struct{ Options }
+
+func (commonOptions) Validate() error { return nil }
+
+var checkCommonSetting = settingCheck(func(args []string, out *spool.Writer) (o commonOptions, err error) {
+	_, err = o.Parse(Command{Kind: "node"}, args, out)
+	return o, err
+})
+
 func parseCommonFlags(args []string) (*pflag.FlagSet, error) {
 	out := spool.New(io.Discard)
 	defer out.Close()
@@ -77,6 +88,7 @@ func withPackagedNode(t *testing.T, test func(n *packagedNode)) {
 		n.restart = newRestartCheck(n.root, "node", flags)
 		n.restart.program = n.root.Path(nodeProgram)
 		n.restart.parse = parseCommonFlags
+		n.restart.checkSetting = checkCommonSetting
 		go func() { _ = n.CheckRestart(t.Context()) }()
 
 		require.Nil(t, n.afterChecks(3))
@@ -127,4 +139,25 @@ func TestRestartCheck_IsOffOutsidePackage(t *testing.T) {
 	o := Options{restart: newRestartCheck(systemd.Root(t.TempDir()), "node", nil)}
 	require.NoError(t, o.CheckRestart(t.Context()))
 	require.Nil(t, o.RestartFault())
+}
+
+// None of these lines had any effect before export was honored, so none may keep the node from starting.
+func TestUnusableSettings_AreReportedUntilNextStart(t *testing.T) {
+	withPackagedNode(t, func(n *packagedNode) {
+		n.write(nodeSettings, `export UNDERSTUDY_NAME=app1
+export UNDERSTUDY_MEMORY=lots
+export UNDERSTUDY_SECRET_FILE=/missing
+UNDERSTUDY_MEMROY=1GiB
+UNDERSTUDY_LOGIN=/for/the/hook
+export HTTPS_PROXY=proxy:3128
+`)
+		require.NoError(n.t, envfile.Prepare(n.root, nodeSettings, checkCommonSetting, io.Discard))
+		require.Nil(n.t, n.afterChecks(3))
+		require.Equal(n.t, &wire.UnusableSettings{File: nodeSettings, Lines: []int{2, 3, 4}}, n.UnusableSettings())
+
+		n.write(nodeSettings, "export UNDERSTUDY_NAME=app1\n")
+		require.NoError(n.t, envfile.Prepare(n.root, nodeSettings, checkCommonSetting, io.Discard))
+		require.Nil(n.t, n.afterChecks(1))
+		require.Nil(n.t, n.UnusableSettings())
+	})
 }

@@ -149,7 +149,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 		return err
 	}
 
-	text, err := readOptional(p.machine.Root(), p.instance.ConfigFile("proxy.env"))
+	text, err := readEnvFile(p.machine.Root(), p.instance.ConfigFile("proxy.env"))
 	if err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ func openProxy(m Machine, name string, out io.Writer) (*proxySession, error) {
 	if string(p.instance) == name {
 		p.Name = p.instance.Name(installedUser(m, p.instance))
 	}
-	if p.env.text, err = readOptional(m.Root(), p.instance.ConfigFile("proxy.env")); err != nil {
+	if p.env.text, err = readEnvFile(m.Root(), p.instance.ConfigFile("proxy.env")); err != nil {
 		s.close()
 		return nil, err
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -39,17 +39,27 @@ const (
 // primary.
 const unknownPeer = "unknown=second-machine.invalid:8081"
 
-// settings holds the contents of monitor.env or node.env, in systemd's EnvironmentFile format.
+// settings holds the contents of monitor.env or node.env, in the format of package envfile.
 type settings struct {
 	kind string // kindMonitor or kindNode
 	text string // empty if the file does not exist
+}
+
+// readEnvFile returns the text of a settings file, or "" if it does not exist.
+func readEnvFile(root, name string) (string, error) {
+	text, err := readOptional(root, name)
+	return envfile.Text([]byte(text)), err
 }
 
 // setting is a variable assignment. The value must not require quoting.
 type setting struct{ key, value string }
 
 // get returns the value of the last assignment to key, or "" if there is none.
-func (s settings) get(key string) string { return systemd.ParseEnvironment(s.text)[key].Value }
+func (s settings) get(key string) string { return s.variables()[key].Value }
+
+func (s settings) variables() map[string]envfile.Entry {
+	return envfile.Variables(envfile.Parse(s.text))
+}
 
 // list returns the elements of a comma-separated variable.
 func (s settings) list(key string) []string {
@@ -60,7 +70,7 @@ func (s settings) list(key string) []string {
 // line, so that the value stays next to its documentation. Other lines are preserved.
 func (s settings) with(v setting) settings {
 	line := v.key + "=" + v.value + "\n"
-	if old, ok := systemd.ParseEnvironment(s.text)[v.key]; ok {
+	if old, ok := s.variables()[v.key]; ok {
 		return settings{s.kind, s.text[:old.Start] + line + s.text[old.End:]}
 	}
 

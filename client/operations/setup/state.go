@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/sys/version"
 )
 
@@ -109,8 +110,8 @@ func readBucketFiles(root, keyFile string) (Bucket, error) {
 
 // readSettings reads only the part of the state needed to locate the cluster.
 func readSettings(root string) (state, error) {
-	monitor, monitorErr := readOptional(root, settingsFile(kindMonitor))
-	node, nodeErr := readOptional(root, settingsFile(kindNode))
+	monitor, monitorErr := readEnvFile(root, settingsFile(kindMonitor))
+	node, nodeErr := readEnvFile(root, settingsFile(kindNode))
 	st := state{monitor: settings{kindMonitor, monitor}, node: settings{kindNode, node}}
 	st.secretFile = cmp.Or(st.configuredSecretFile(), defaultSecretFile)
 	var cache struct{ Monitors []string }
@@ -140,9 +141,10 @@ func readNodeFile(root, name string, v any) error {
 	return nil
 }
 
-// readOptional returns a file's contents, or "" if it does not exist.
+// readOptional returns a file's text, or "" if it does not exist.
 func readOptional(root, name string) (string, error) {
-	text, err := safepath.ReadFile(filepath.Join(root, name))
+	data, err := safepath.ReadFile(filepath.Join(root, name))
+	text, _ := textfile.Decode(data) // The parsers reject an invalid byte, unless it is in a comment.
 	return string(text), ignoreMissing(err)
 }
 

@@ -31,6 +31,8 @@ list_mistakes() {
   # The watchdog stops a masked unit. The status cannot know why, but systemctl start tells the owner to unmask it.
   mistake masked_unit 'on app2 systemctl mask understudy-monitor' 'Start m2' 'on app2 systemctl unmask understudy-monitor'
   mistake settings_typo "on app2 'echo UNDERSTUDY_MEMORY=1,5GiB >>$etc/node.env'" 'node.env' "on app2 sed -i /1,5GiB/d $etc/node.env"
+  mistake unusable_setting "on app2 'echo understudy_backup_keep=30 >>$etc/backup.env; systemctl start understudy-backup'" \
+    'Correct the file' "on app2 'sed -i s/^understudy_backup_keep/export\ UNDERSTUDY_BACKUP_KEEP/ $etc/backup.env; systemctl start understudy-backup'"
   mistake deleted_secret "on app2 mv $etc/secret ." 'secret' "on app2 mv secret $etc"
   mistake deleted_program 'on app2 rm /usr/bin/understudy-node' 'Reinstall' "install app2 $version --reinstall"
   mistake deleted_account 'on app2 userdel --force understudy' 'Reinstall' "install app2 $version --reinstall"

@@ -72,6 +72,8 @@ type Options struct {
 	BackupFailed func() bool
 	// RestartFault returns [wire.MonitorReport.RestartFault]. It may be nil, and must not block.
 	RestartFault func() *wire.RestartFault
+	// UnusableSettings is the same for [wire.MonitorReport.UnusableSettings].
+	UnusableSettings func() *wire.UnusableSettings
 
 	Build    protocol.BuildInfo // this monitor's version and feature level
 	Settings protocol.Settings  // initial settings; ignored by an existing registry
@@ -100,6 +102,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.BackupFailed == nil {
 		o.BackupFailed = func() bool { return false }
+	}
+	if o.UnusableSettings == nil {
+		o.UnusableSettings = func() *wire.UnusableSettings { return nil }
 	}
 	if o.RestartFault == nil {
 		o.RestartFault = func() *wire.RestartFault { return nil }

@@ -103,33 +103,3 @@ func (r Root) BootID() string {
 	id, _ := os.ReadFile(r.Path("/proc/sys/kernel/random/boot_id"))
 	return strings.ReplaceAll(strings.TrimSpace(string(id)), "-", "")
 }
-
-// assignment matches one assignment of an EnvironmentFile. A quoted or escaped value can span several lines.
-var assignment = regexp.MustCompile(`(?m)^[ \t]*(\w+)[ \t]*=[ \t]*((?:'[^']*'|"(?s:\\.|[^"\\])*"|(?s:\\.|[^\n\\])*).*)\n?`)
-
-// plainValue matches a value without escapes or partial quotes.
-var plainValue = regexp.MustCompile(`^(?:'[^']*'|"[^"\\]*"|[^'"\\]*)$`)
-
-// Variable is an assignment in an EnvironmentFile.
-type Variable struct {
-	Value string // without its outer quotes and its line continuations
-	// IsCertain is false if the value has escapes or partial quotes, because systemd's versions differ in how they read those.
-	IsCertain bool
-	// Start and End are the byte offsets of the assignment's lines, including the last line break.
-	Start, End int
-}
-
-// ParseEnvironment returns the last assignment to each variable in the text of an EnvironmentFile.
-func ParseEnvironment(text string) map[string]Variable {
-	variables := map[string]Variable{}
-	for _, at := range assignment.FindAllStringSubmatchIndex(text, -1) {
-		name, written := text[at[2]:at[3]], strings.TrimSpace(text[at[4]:at[5]])
-
-		value := strings.TrimSpace(strings.ReplaceAll(written, "\\\n", ""))
-		if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
-			value = value[1 : n-1]
-		}
-		variables[name] = Variable{Value: value, IsCertain: plainValue.MatchString(written), Start: at[0], End: at[1]}
-	}
-	return variables
-}

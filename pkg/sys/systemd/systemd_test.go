@@ -43,35 +43,6 @@ func TestIsEnabled_NeedsLinkFromAnotherUnit(t *testing.T) {
 	}
 }
 
-func TestParseEnvironment_MarksUncertainValues(t *testing.T) {
-	variables := ParseEnvironment(`#COMMENT=it's
-PLAIN=1
-  SPACED = a b ` + "\r" + `
-SINGLE='say "a\n"'
-DOUBLE="it's"
-LINES='a
-INNER=b'
-CONTINUED=a\
-ALSO_INNER=b
-PARTIAL="a"b
-ESCAPED=1
-ESCAPED="a\"b"
-PLAIN=2 # no comment
-EMPTY=
-`)
-	certain := map[string]string{}
-	for name, v := range variables {
-		if v.IsCertain {
-			certain[name] = v.Value
-		}
-	}
-
-	require.Equal(t, map[string]string{
-		"PLAIN": "2 # no comment", "SPACED": "a b", "SINGLE": `say "a\n"`, "DOUBLE": "it's", "LINES": "a\nINNER=b", "EMPTY": "",
-	}, certain)
-	require.Equal(t, "aALSO_INNER=b", variables["CONTINUED"].Value)
-}
-
 func TestBootID_HasFormatOfSystemd(t *testing.T) {
 	require.Equal(t, "12ab34cd", rootWith(t, "/proc/sys/kernel/random/boot_id", "12ab-34cd\n").BootID())
 	require.Empty(t, Root(t.TempDir()).BootID())

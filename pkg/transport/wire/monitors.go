@@ -70,6 +70,8 @@ type MonitorReport struct {
 	BackupFailed bool `json:"backup_failed,omitzero"`
 	// RestartFault is set if this monitor would not start again.
 	RestartFault *RestartFault `json:"restart_fault,omitempty"`
+	// UnusableSettings describes the monitor's machine.
+	UnusableSettings *UnusableSettings `json:"unusable_settings,omitempty"`
 	// Witness is this monitor's status for the witness, if there is one.
 	Witness *protocol.WitnessStatus `json:"witness,omitempty"`
 	// Alert is set in the responses of a monitor that has a hook.

@@ -1,0 +1,24 @@
+package cli
+
+import (
+	"os"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/envfile"
+)
+
+func TestCheckSetting_AcceptsDocumentedVariables(t *testing.T) {
+	template, err := os.ReadFile("../../deploy/package/backup.env")
+	require.NoError(t, err)
+	entries := envfile.Usable(regexp.MustCompile(`(?m)^#(\w+=)`).ReplaceAllString(string(template), "export $1"), CheckSetting)
+	require.NotEmpty(t, entries)
+	for _, e := range entries {
+		require.NoError(t, e.Fault, "line %d", e.Line)
+	}
+
+	require.Error(t, CheckSetting(envfile.Entry{Name: "UNDERSTUDY_BACKUP_KEYFILE", Value: "/key"}))
+	require.Error(t, CheckSetting(envfile.Entry{Name: "UNDERSTUDY_BACKUP_KEEP", Value: "ten"}))
+}

@@ -1,0 +1,115 @@
+// Package envfile reads the settings files of the package's units, such as node.env. They have the format of systemd's
+// EnvironmentFile, except that a line may begin with "export", as in a shell. [Prepare] translates them for systemd.
+//
+// The package may import problem and the rest of sys.
+package envfile
+
+import (
+	"errors"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+
+	"understudy.example/pkg/sys/textfile"
+)
+
+// Entry is an assignment, or another line that is neither blank nor a comment.
+type Entry struct {
+	Name  string // empty if the entry sets nothing
+	Value string // without its outer quotes and its line continuations
+	// IsCertain is false if the value has escapes or partial quotes, because systemd's versions differ in how they read those.
+	IsCertain  bool
+	IsExported bool
+	// Fault explains why the entry sets nothing, or not what its author meant. It never quotes the value.
+	Fault error
+
+	Line int // 1-based
+	// Start and End are the byte offsets of the entry's lines in the text, including the last line break.
+	Start, End int
+
+	written string // the value with its quotes and escapes
+}
+
+var (
+	// assignment matches the lines of one assignment. A quoted or escaped value can span several.
+	assignment = regexp.MustCompile(`^[ \t]*(export[ \t]+)?([A-Za-z_]\w*)[ \t]*=[ \t]*` +
+		`((?:` + quoted + `|(?s:\\.|[^\n\\])*).*)\n?`)
+	// noEffect matches a blank line, a comment, or the export of variables that other lines set.
+	noEffect = regexp.MustCompile(`^[ \t]*([#;].*|export([ \t]+\w+)+[ \t]*)?(\n|$)`)
+
+	// plainValue matches a value without escapes or partial quotes.
+	plainValue  = regexp.MustCompile(`^(?:'[^']*'|"[^"\\]*"|[^'"\\]*)$`)
+	quotedValue = regexp.MustCompile(`^(?:` + quoted + `)`)
+	// commentedValue matches a value that a shell would end at a comment.
+	commentedValue = regexp.MustCompile(`^(?:#\s|(?:` + quoted + `|[^'"].*)\s#)`)
+	// shellValue matches a value that means the same to a shell and to systemd, and any comment after it.
+	shellValue = regexp.MustCompile(`^('[^']*'|"[^"\\$\x60]*"|(?:[^\s'"\\$\x60;&|<>()~#][^\s'"\\$\x60;&|<>()]*)?)(?:\s+#.*)?$`)
+)
+
+const quoted = `'[^']*'|"(?s:\\.|[^"\\])*"`
+
+// Text decodes a file, and gives it the line endings that [Parse] expects. Invalid bytes are faults of their entries.
+func Text(data []byte) string {
+	text, _ := textfile.Decode(data)
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text))
+}
+
+// Parse returns the entries of a file's [Text].
+func Parse(text string) (entries []Entry) {
+	for start, line := 0, 1; start < len(text); {
+		length := len(noEffect.FindString(text[start:]))
+		if length == 0 {
+			var e Entry
+			e, length = firstEntry(text[start:])
+			e.Line, e.Start, e.End = line, start, start+length
+			entries = append(entries, e)
+		}
+
+		line += strings.Count(text[start:start+length], "\n")
+		start += length
+	}
+	return entries
+}
+
+// Variables returns the last assignment to each variable.
+func Variables(entries []Entry) map[string]Entry {
+	variables := map[string]Entry{}
+	for _, e := range entries {
+		if e.Name != "" {
+			variables[e.Name] = e
+		}
+	}
+	return variables
+}
+
+// firstEntry parses the entry at the start of text, and returns its length.
+func firstEntry(text string) (_ Entry, length int) {
+	match := assignment.FindStringSubmatch(text)
+	if match == nil {
+		line, _, _ := strings.Cut(text, "\n")
+		return Entry{Fault: errors.New("expected NAME=value")}, min(len(line)+1, len(text))
+	}
+
+	e := Entry{Name: match[2], IsExported: match[1] != "", written: strings.TrimSpace(match[3])}
+	switch inShell := shellValue.FindStringSubmatch(e.written); {
+	case !utf8.ValidString(e.written):
+		e = Entry{Fault: textfile.ErrNotUTF8}
+	case strings.Contains(e.written, "\x00"):
+		e = Entry{Fault: textfile.ErrNUL}
+	case strings.IndexAny(e.written, `'"`) == 0 && !quotedValue.MatchString(e.written):
+		e = Entry{Fault: errors.New("the closing quote is missing")}
+	case e.IsExported && inShell == nil:
+		e = Entry{Fault: errors.New("only a shell could evaluate this: write one literal value, in single quotes")}
+	case e.IsExported:
+		e.written = inShell[1]
+	case commentedValue.MatchString(e.written):
+		e.Fault = errors.New("the comment is part of the value: move it to a line of its own, or quote the value")
+	}
+
+	e.IsCertain = plainValue.MatchString(e.written)
+	e.Value = strings.TrimSpace(strings.ReplaceAll(e.written, "\\\n", ""))
+	if n := len(e.Value); n >= 2 && e.Value[0] == e.Value[n-1] && (e.Value[0] == '"' || e.Value[0] == '\'') {
+		e.Value = e.Value[1 : n-1]
+	}
+	return e, len(match[0])
+}
