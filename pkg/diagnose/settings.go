@@ -46,7 +46,7 @@ func settingsFinding(s Subject, host string, u wire.UnusableSettings) Finding {
 		Code: SettingUnusable, Subject: s,
 		Summary:  u.File + " on " + host + " has unusable settings in " + strings.Join(lines, ", "),
 		Impact:   unit + " runs without them, or with a value that was not meant",
-		NextStep: "Correct the file there, and restart " + unit + ". Its log gives the reasons",
+		NextStep: "Correct the file as the unit's log advises, and restart " + unit,
 		Command:  "journalctl -u " + flags.ShellQuote(unit) + " -g 'unusable setting'",
 	}
 }
