@@ -85,7 +85,7 @@ func (c *updateCommand) Run(ctx context.Context, s framework.Session) error {
 
 	return s.WithMap(ctx, c.mapName, func(client *understudy.Client) error {
 		err := whileExpiring(ctx, func() error {
-			_, err := client.Txn(ctx, u.Txn, c.idempotencyKey.Option())
+			_, err := keys.Commit(ctx, client, u.Txn, c.idempotencyKey)
 			return err
 		})
 		if err != nil {

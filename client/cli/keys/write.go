@@ -29,7 +29,7 @@ func writeKey(ctx context.Context, s framework.Session, w keyWrite) error {
 	}
 
 	return s.WithMap(ctx, w.mapName, func(c *understudy.Client) error {
-		res, err := c.Txn(ctx, kv.Txn{If: w.conditions, Then: []kv.Op{w.op}}, w.idempotencyKey.Option())
+		res, err := Commit(ctx, c, kv.Txn{If: w.conditions, Then: []kv.Op{w.op}}, w.idempotencyKey)
 		switch {
 		case errors.Is(err, understudy.ErrNotFound):
 			return kv.NotFound(w.op.Key)

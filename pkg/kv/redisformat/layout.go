@@ -21,6 +21,8 @@ const (
 	ReservationPrefix = ReservedPrefix + "reservation/"
 	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest reservation of the empty key.
 	LockKey = ReservationPrefix + "ef46db3751d8e999/!"
+	// AssertionPrefix begins keys that never exist. A transaction updates one in order to fail.
+	AssertionPrefix = ReservedPrefix + "assertion/"
 	// NumDatabases is the number of databases.
 	NumDatabases = 16
 	// DatabasesPrefix begins every [Folder].

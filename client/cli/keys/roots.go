@@ -1,0 +1,163 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/understudy"
+)
+
+const copyAdvice = "copy it with Redis's COPY, or restore it with understudy backup restore and --key"
+
+// Commit executes a transaction that stores values from the user. It changes nothing if that would store the root of a
+// Redis collection without its pages, or take the pages of another key.
+// In the result, the checks precede the operations. Only puts have any.
+//
+// The checks are part of the transaction. Reading first would race with a rename, and would make a retry send a different
+// request, which --idempotency-key forbids.
+func Commit(ctx context.Context, c *understudy.Client, t kv.Txn, idempotencyKey IdempotencyFlag) (*kv.TxnResult, error) {
+	assertions, err := rootAssertions(t.Then)
+	if err != nil {
+		return nil, err
+	}
+
+	var checks []kv.Op
+	for i, a := range assertions {
+		checks = append(checks, a.op(i))
+	}
+	t.Then = append(checks, t.Then...)
+
+	res, err := c.Txn(ctx, t, idempotencyKey.Option())
+	if problem.CodeOf(err) != problem.KeyNotFound {
+		return res, err
+	}
+
+	for _, a := range assertions {
+		if violation := a.check(ctx, c); violation != nil {
+			return nil, violation
+		}
+	}
+	return nil, err
+}
+
+// assertion requires that a live key has a value.
+type assertion struct {
+	key, value string
+	isOwner    bool // key is an owner record, which may also be missing
+}
+
+// op returns an operation that fails its whole transaction unless a holds. Conditions alone cannot express "missing or
+// equal" for several keys, so it updates a key that never exists. index makes that key unique.
+func (a assertion) op(index int) kv.Op {
+	fail := []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint(redisformat.AssertionPrefix, index), KeepLease: true}}
+	condition := kv.Cond{Key: a.key, Target: kv.TargetValue, Operator: kv.Equal, Value: a.value}
+	if !a.isOwner {
+		return kv.Op{Kind: kv.OpTxn, Txn: &kv.Txn{If: []kv.Cond{condition}, Else: fail}}
+	}
+
+	condition.Operator = kv.NotEqual // It is false for a missing key.
+	return kv.Op{Kind: kv.OpTxn, Txn: &kv.Txn{If: []kv.Cond{condition}, Then: fail}}
+}
+
+// check explains why a does not hold, or returns nil if it does.
+func (a assertion) check(ctx context.Context, c *understudy.Client) error {
+	live, err := c.Get(ctx, a.key)
+	isMissing := errors.Is(err, understudy.ErrNotFound)
+	switch {
+	case err != nil && !isMissing:
+		return err
+	case a.isOwner && !isMissing && string(live.Value) != a.value:
+		return problem.Errorf(problem.PreconditionFailed, "the pages of the Redis collection %s now belong to %s, "+
+			"so nothing was changed: delete that key with a Redis client or rename it back, "+
+			"or use understudy backup restore and --key", kv.Quote(a.value), kv.Quote(string(live.Value)))
+	case !a.isOwner && string(live.Value) != a.value:
+		return problem.Errorf(problem.PreconditionFailed, "the value for %s is only the root of a Redis collection, "+
+			"whose pages belong to another key, map or version, so nothing was changed: %s", kv.Quote(a.key), copyAdvice)
+	}
+	return nil
+}
+
+// rootAssertions returns what must hold for the puts among ops to leave every collection whole, in a deterministic order.
+func rootAssertions(ops []kv.Op) (assertions []assertion, _ error) {
+	puts := map[string]string{}
+	addPuts(puts, ops)
+
+	for _, key := range slices.Sorted(maps.Keys(puts)) {
+		value := puts[key]
+		if redisformat.IsInternal(key) {
+			if isOwnerRecord(key) {
+				assertions = append(assertions, assertion{key: key, value: value, isOwner: true})
+			}
+			continue
+		}
+
+		decoded, err := collection.Decode(key, value)
+		switch c := decoded.Collection; {
+		case err != nil:
+			return nil, fmt.Errorf("the value for %s is an unreadable Redis collection: %w", kv.Quote(key), err)
+		case isRootOfOtherKey(key, value):
+			return nil, problem.Errorf(problem.PreconditionFailed, "the value for %s is the root of another key's "+
+				"Redis collection, so nothing was changed: %s", kv.Quote(key), copyAdvice)
+		case c != nil && c.HasPages() && !includesPages(puts, key, c):
+			assertions = append(assertions, assertion{key: key, value: value}) // Only the live root has live pages.
+		}
+	}
+	return assertions, nil
+}
+
+// addPuts adds the keys and values that ops may put, including those of nested transactions.
+func addPuts(puts map[string]string, ops []kv.Op) {
+	for _, op := range ops {
+		if op.Kind == kv.OpPut {
+			puts[op.Key] = op.Value
+		}
+		if op.Kind == kv.OpTxn {
+			addPuts(puts, op.Txn.Then)
+			addPuts(puts, op.Txn.Else)
+		}
+	}
+}
+
+func isOwnerRecord(key string) bool {
+	for database := range redisformat.NumDatabases {
+		if _, ok := collection.ParseOwnerKey(redisformat.DatabaseFolder(database), key); ok {
+			return true
+		}
+	}
+	return false
+}
+
+// isRootOfOtherKey reports whether value is a root except for its checksum, which covers the key. Redis clients would get
+// its bytes as a string.
+func isRootOfOtherKey(key, value string) bool {
+	if len(value) < redisformat.HeaderBytes || redisformat.CollectionID(value) == "" || redisformat.IsRoot(key, value) {
+		return false
+	}
+	decoded, err := collection.Decode(key, collection.WithID(key, value, 0))
+	return err == nil && decoded.Collection != nil
+}
+
+// includesPages reports whether puts has the owner record and all pages of c, which is the value of key.
+func includesPages(puts map[string]string, key string, c *collection.Collection) bool {
+	scope := collection.Scope{Folder: redisformat.FolderOf(key), ID: c.ID()}
+	seen := map[collection.PageName]bool{}
+
+	for queue := c.Refs(); len(queue) > 0; queue = queue[1:] {
+		ref := queue[0]
+		page, err := collection.DecodePage(puts[scope.PageKey(ref.Name)])
+		if err != nil || !ref.Matches(page) || seen[ref.Name] {
+			return false
+		}
+
+		seen[ref.Name] = true
+		queue = append(queue, page.Refs(scope.ID)...)
+	}
+	return puts[scope.OwnerKey()] == key
+}
