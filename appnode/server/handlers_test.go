@@ -75,7 +75,8 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		accesstest.Open: {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
 		accesstest.Users: {
 			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/ttl/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
-			"GET /v1/maps", "HEAD /v1/maps", "GET /v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
+			"GET /v1/maps", "HEAD /v1/maps", "GET /v1/maps/{map}", "/v1/backup/maps/{name}",
+			"POST /v1/restore/keys", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
 			"POST /v1/invalidation-table", "GET /v1/proxy-host",
 		},
 		accesstest.Readers: {"/metrics", "/v1/status", "/v1/explain", "/v1/history", "GET /v1/rebuild", "HEAD /v1/rebuild"},

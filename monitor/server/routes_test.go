@@ -198,7 +198,7 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		accesstest.Users: {
 			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/ttl/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
 			"GET /v1/maps", "GET /v1/maps/{name}", "/v1/events", "/v1/waited", "/v1/proxy-report", "/v1/backup/maps/{name}",
-			"/", "/page/*", "/page/view", "/page/data",
+			"/", "/page/*", "/page/view", "/page/data", "POST /v1/restore/keys",
 		},
 		accesstest.Readers: {"/metrics", "/v1/status", "/v1/history", "/v1/explain", "GET /v1/rebuild"},
 		accesstest.Admins: {

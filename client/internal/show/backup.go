@@ -30,6 +30,15 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 		if m.Expiring > 0 {
 			fmt.Fprintf(&text, ", with a deadline: %d", m.Expiring)
 		}
+		if m.Overwritten > 0 {
+			fmt.Fprintf(&text, " (%d overwritten)", m.Overwritten)
+		}
+		if m.Identical > 0 {
+			fmt.Fprintf(&text, ", skipped as identical: %d", m.Identical)
+		}
+		if m.Kept > 0 {
+			fmt.Fprintf(&text, ", skipped as different: %d", m.Kept)
+		}
 		if m.SkippedExpired > 0 {
 			fmt.Fprintf(&text, ", skipped as expired: %d", m.SkippedExpired)
 		}

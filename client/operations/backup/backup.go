@@ -1,7 +1,7 @@
 // Package backup saves a cluster's data to a stream and restores it. It runs in the client and holds only a few pages
 // of keys in memory, except that [Check] indexes large Redis collections.
 //
-// The entry points are [Cluster.Save], [Cluster.Restore] and [PrefixRestore]. [Check] and [IsIntact] verify a backup
+// The entry points are [Cluster.Save], [Cluster.Restore] and [PartialRestore]. [Check] and [IsIntact] verify a backup
 // offline. Start with format.go, which describes the file format; sources.go selects the replica that each map is read
 // from. "Backups and restores" in pkg/kv/DESIGN.md describes the server side of a restore.
 //
@@ -47,7 +47,7 @@ type Cluster struct {
 type Map struct {
 	Name        string      `json:"name"`
 	Keys        int         `json:"keys"`
-	Revision    kv.Revision `json:"revision,omitzero"`      // 0 if a [PrefixRestore] wrote nothing
+	Revision    kv.Revision `json:"revision,omitzero"`      // 0 if a [PartialRestore] wrote nothing
 	Node        string      `json:"node,omitempty"`         // set by Save: the node that served the first page
 	RetainedMap string      `json:"retained_map,omitempty"` // set by Restore with Replace: the map holding the previous keys
 	Leased      int         `json:"leased,omitempty"`       // set by Check: number of keys with a lease
@@ -56,8 +56,12 @@ type Map struct {
 	Internal int `json:"internal,omitempty"`
 	// SkippedExpired is the number of keys that a restore omitted because their deadline had passed. Keys excludes them.
 	SkippedExpired int `json:"skipped_expired,omitempty"`
-	// SkippedLeased is the number of keys with a lease that a [PrefixRestore] omitted. Keys excludes them.
+	// SkippedLeased is the number of keys with a lease that a [PartialRestore] omitted. Keys excludes them.
 	SkippedLeased int `json:"skipped_leased,omitempty"`
+	// Identical, Kept and Overwritten count the live keys that a [PartialRestore] found. Only Overwritten is part of Keys.
+	Identical   int `json:"identical,omitempty"`
+	Kept        int `json:"kept,omitempty"`
+	Overwritten int `json:"overwritten,omitempty"`
 	// OmittedCaches lists the Redis databases that are caches in the backup. Keys excludes their contents.
 	OmittedCaches []int `json:"omitted_caches,omitempty"`
 }
@@ -69,6 +73,8 @@ type Result struct {
 	Users    int   `json:"users"`
 	// Location is the backup's path or URL, if the CLI named or selected it.
 	Location string `json:"location,omitempty"`
+	// DryRun is set if a restore changed nothing, and reports what it would do.
+	DryRun bool `json:"dry_run,omitempty"`
 	// Notes describes anything else that a restore did or left to the operator.
 	Notes []string `json:"notes,omitempty"`
 	Gaps

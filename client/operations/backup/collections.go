@@ -22,7 +22,7 @@ func (c Contents) CheckCollections() error {
 	var errs []error
 	for _, corrupt := range c.CorruptCollections {
 		errs = append(errs, fmt.Errorf("the Redis collection %q in map %s is unreadable (%s): "+
-			"restore that key from an earlier backup with --prefix", corrupt.Key, corrupt.Map, corrupt.Reason))
+			"restore that key from an earlier backup with --key and --overwrite", corrupt.Key, corrupt.Map, corrupt.Reason))
 	}
 	return errors.Join(errs...)
 }

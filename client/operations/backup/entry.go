@@ -29,6 +29,12 @@ func newEntry(e *kv.Entry, ttl time.Duration, arrived time.Time) entry {
 
 func (e *entry) hasDeadline() bool { return e.Lease == kv.DeadlineLease }
 
+func (e *entry) hasLease() bool { return e.Lease != 0 && !e.hasDeadline() }
+
+func (e *entry) hasExpired(ignoreAge bool) bool {
+	return e.hasDeadline() && e.remainingTTL(ignoreAge) == 0
+}
+
 // remainingTTL returns the TTL with which to restore a key that has a deadline, in whole milliseconds, or 0 if the key
 // has expired. ignoreAge is [Target.IgnoreAge].
 func (e *entry) remainingTTL(ignoreAge bool) time.Duration {

@@ -31,6 +31,8 @@ type Target struct {
 	// IgnoreAge restores each key that has a deadline with the TTL that it had left in the backup. Otherwise it keeps
 	// its expiry time, and is skipped if that has passed.
 	IgnoreAge bool
+	// DryRun changes nothing, but returns the result or the rejection that the restore would have.
+	DryRun bool
 	// Force, if non-nil, restores the maps that have lost all replicas or are absent from the cluster. Other maps are
 	// left unchanged unless Replace is set. Users and settings are never changed.
 	Force *Force
@@ -90,6 +92,11 @@ func (c Cluster) Restore(ctx context.Context, src io.Reader, t Target) (Result, 
 	if err := r.open(ctx, src); err != nil {
 		return Result{}, nothingRestored(err)
 	}
+	if r.DryRun {
+		out, err := r.dryRun(ctx)
+		return out, nothingRestored(err)
+	}
+
 	if err := r.run(ctx); err != nil {
 		r.abort(context.WithoutCancel(ctx))
 		return Result{}, err

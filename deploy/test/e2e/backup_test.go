@@ -40,12 +40,20 @@ func TestBackupCLI_SavesAndRestores(t *testing.T) {
 
 	leased, err := os.ReadFile("../../../client/operations/backup/testdata/leases.jsonl")
 	require.NoError(t, err)
-	require.Equal(t, "restored selected keys of map copy, keys: 0, skipped with a lease: 2\n",
-		mustRun("backup", "restore", f.tempFile("leased", string(leased)), "--from", "default", "--map", "copy", "--prefix", "session/"))
+	o = f.client("backup", "restore", f.tempFile("leased", string(leased)), "--from", "default", "--map", "copy", "--prefix", "session/")
+	require.NotZero(t, o.code)
+	require.Contains(t, o.stderr, "have a lease")
 
 	const warning = "Workers run those jobs again"
 	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--replace").stderr, warning)
-	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--prefix", "name").stderr, warning)
+
+	mustRun("put", "name", "newer")
+	require.Contains(t, mustRun("backup", "restore", file, "--map", "default", "--replace", "--dry-run"), "would restore map default, keys: ")
+	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--dry-run").stderr, "add --replace")
+	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--key", "name").stderr, "differ from the backup: 1")
+	require.Equal(t, "newer\n", mustRun("get", "name"))
+	require.Contains(t, f.client("backup", "restore", file, "--map", "default", "--prefix", "name", "--overwrite").stderr, warning)
+	require.Contains(t, mustRun("cluster", "events"), "selected keys were restored: 1, of which overwritten: 1")
 
 	require.NoError(t, os.Truncate(file, info.Size()-1))
 	o = f.client("backup", "restore", file, "--map", "cut")

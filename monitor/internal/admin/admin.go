@@ -151,6 +151,10 @@ var table = []definition{
 	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for understudy backup save: record a completed backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for understudy backup restore: prepare a map"},
 	{
+		"POST", wire.PathPartialRestore, atLeader, withMessage(recordPartialRestore),
+		"for understudy backup restore --key, --prefix or --db: record it in the audit log and the history",
+	},
+	{
 		"POST", wire.PathForceLostMap, atLeader, withMessage(forceLostMap),
 		"for understudy backup restore --force: assign a primary to a lost map",
 	},

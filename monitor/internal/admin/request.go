@@ -46,6 +46,12 @@ type auditParams struct {
 	On         *bool  `json:"on,omitempty"`
 	Force      bool   `json:"force,omitempty"`
 	Patch      string `json:"patch,omitempty"` // body of a settings change
+
+	// These describe a restore of selected keys.
+	Selection   string `json:"selection,omitempty"`
+	Finished    bool   `json:"finished,omitempty"`
+	Keys        int    `json:"keys,omitempty"`
+	Overwritten int    `json:"overwritten,omitempty"`
 }
 
 // audit logs the request and its outcome. A request that may have taken effect is never sampled. That includes

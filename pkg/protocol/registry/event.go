@@ -33,6 +33,9 @@ const (
 	KindRestoreStarted EventKind = "restore-started"
 	KindMapRestored    EventKind = "map-restored"
 	KindAccessRestored EventKind = "access-restored" // Values: the users whose grants were transferred to the map
+
+	KindKeyRestoreStarted EventKind = "key-restore-started"
+	KindKeysRestored      EventKind = "keys-restored" // Values: how many were written, and how many of those overwritten
 )
 
 // Events of a node.

@@ -188,6 +188,8 @@ const (
 	PathMapBackup = PathBackup + "/maps"
 	// PathRestore accepts a [BeginRestore] on POST, returning [MapResponse], and an [EndRestore] on PUT.
 	PathRestore = "/v1/restore"
+	// PathPartialRestore accepts a [PartialRestore] on POST.
+	PathPartialRestore = PathRestore + "/keys"
 	// PathForceLostMap accepts a [ForceLostMap] on POST.
 	PathForceLostMap = PathRestore + "/force"
 )
@@ -264,6 +266,20 @@ type BeginRestore struct {
 	// is deleted first.
 	Create bool `json:"create,omitempty"`
 }
+
+// PartialRestore reports a restore of selected keys for the audit log and the history. The client writes those keys
+// itself, so the request needs only permission to write to the map.
+type PartialRestore struct {
+	Name      string `json:"name"`
+	Selection string `json:"selection"` // for the audit log, which keeps about [MaxSelection] bytes
+	// Finished is false before the first write, and true after the last, when Keys and Overwritten are set.
+	Finished    bool `json:"finished,omitempty"`
+	Keys        int  `json:"keys,omitempty"`
+	Overwritten int  `json:"overwritten,omitempty"`
+}
+
+// MaxSelection limits [PartialRestore.Selection].
+const MaxSelection = 256
 
 // EndRestore makes the hidden maps visible and applies the saved users and settings. With Abort, it deletes those maps
 // instead.

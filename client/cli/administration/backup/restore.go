@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/spf13/pflag"
 
@@ -14,8 +13,6 @@ import (
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/operations/backup"
-	"understudy.example/pkg/kv"
-	"understudy.example/pkg/understudy"
 )
 
 // restoreWarning follows every completed restore.
@@ -27,9 +24,10 @@ type restoreCommand struct {
 	source    string
 	mapName   string // empty means all maps, even if the login file selects one
 	sourceMap string
-	prefix    string
 	replace   bool
 	ignoreAge bool
+	dryRun    bool
+	partial   partialFlags
 	keyFlag
 	framework.DataLossFlags
 }
@@ -44,11 +42,14 @@ SOURCE is a file, - for standard input, or s3://BUCKET/KEY. A directory or an S3
 prefix selects its latest complete backup. An empty cluster also gets the users
 and settings. --timeout (1m) applies to each request.
 
+--key, --prefix and --db write to the live map. If a live key has another value
+or TTL, they change nothing without --only-missing or --overwrite.
+
 Jobs that have finished and sessions that have ended since the backup return.
 Stop the workers first, or they run those jobs again.`,
 		Example: `
   understudy backup restore cluster.backup --map orders --replace
-  understudy backup restore cluster.backup --map orders --prefix sessions/
+  understudy backup restore cluster.backup --map orders --key cart:1 --dry-run
   understudy backup restore cluster.backup --force --reason 'both nodes lost'`,
 
 		MinArgs: 1,
@@ -62,7 +63,8 @@ func (c *restoreCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.mapName, "map", "", "restore one map, as `NAME`")
 	f.StringVar(&c.sourceMap, "from", "", "with --map, the map's `NAME` in the backup")
 	f.BoolVar(&c.replace, "replace", false, "replace the existing map, keeping it under another name")
-	f.StringVar(&c.prefix, "prefix", "", "with --map, put only the keys that begin with `PREFIX`")
+	c.partial.register(f)
+	f.BoolVar(&c.dryRun, "dry-run", false, "report what would be restored, and change nothing")
 	f.BoolVar(&c.ignoreAge, "ignore-age", false, "count TTLs from now, instead of skipping expired keys")
 	c.registerKeyFile(f, "decrypt")
 	c.RegisterDataLoss(f, "restore maps whose replicas are all lost")
@@ -86,10 +88,8 @@ func (c *restoreCommand) check(line framework.CommandLine) error {
 		return errors.New("--reason, --confirm-stopped and --discard require --force")
 	}
 
-	if line.Changed["prefix"] {
-		if err := c.checkPrefix(); err != nil {
-			return err
-		}
+	if err := c.checkPartial(line); err != nil {
+		return err
 	}
 
 	c.source = line.Operand()
@@ -99,28 +99,13 @@ func (c *restoreCommand) check(line framework.CommandLine) error {
 	return checkBackup(c.source, c.mapName)
 }
 
-// checkPrefix validates the flags that accompany --prefix, and decodes the prefix.
-func (c *restoreCommand) checkPrefix() (err error) {
-	switch {
-	case c.prefix == "":
-		return errors.New("--prefix is empty: specify a prefix, or use --replace to restore the whole map")
-	case c.mapName == "":
-		return errors.New("--prefix requires --map with the map to write to, such as --map default")
-	case c.replace || c.Force:
-		return errors.New("--prefix writes to the live map, so it cannot be combined with --replace or --force")
-	}
-
-	c.prefix, err = kv.ParseKeyText(c.prefix)
-	return err
-}
-
 // Run restores the backup given by the operand.
 func (c *restoreCommand) Run(ctx context.Context, s framework.Session) error {
 	if err := c.readKeys(s); err != nil {
 		return err
 	}
-	if c.prefix != "" {
-		return c.restorePrefix(ctx, s)
+	if c.partial.isSet() {
+		return c.restorePartial(ctx, s)
 	}
 
 	progress := show.NewProgress(s.Stderr)
@@ -131,9 +116,9 @@ func (c *restoreCommand) Run(ctx context.Context, s framework.Session) error {
 	}
 	defer src.Close()
 
-	return runBackupOrRestore(s, s.Stdout, "restored", progress, func(cluster backup.Cluster) (backup.Result, error) {
+	return runBackupOrRestore(s, s.Stdout, c.verb(), progress, func(cluster backup.Cluster) (backup.Result, error) {
 		target := backup.Target{
-			Map: c.mapName, From: c.sourceMap, Replace: c.replace, IgnoreAge: c.ignoreAge,
+			Map: c.mapName, From: c.sourceMap, Replace: c.replace, IgnoreAge: c.ignoreAge, DryRun: c.dryRun,
 		}
 		if c.Force {
 			target.Force = &backup.Force{
@@ -142,7 +127,7 @@ func (c *restoreCommand) Run(ctx context.Context, s framework.Session) error {
 		}
 
 		result, err := cluster.Restore(ctx, framework.Interruptible(ctx, src), target)
-		if err == nil {
+		if err == nil && !c.dryRun {
 			progress.End()
 			s.Notify(restoreWarning)
 		}
@@ -152,65 +137,12 @@ func (c *restoreCommand) Run(ctx context.Context, s framework.Session) error {
 	})
 }
 
-// restorePrefix puts the backup's keys that have the prefix into the live map.
-func (c *restoreCommand) restorePrefix(ctx context.Context, s framework.Session) error {
-	progress := show.NewProgress(s.Stderr)
-	src, contents, err := c.openVerified(ctx, s, progress)
-	progress.End()
-	if err != nil {
-		return fmt.Errorf("%w (nothing was restored)", err)
+// verb begins the lines of the result.
+func (c *restoreCommand) verb() string {
+	if c.dryRun {
+		return "would restore"
 	}
-	defer src.Close()
-
-	var result backup.Result
-	err = s.WithMap(ctx, c.mapName, func(client *understudy.Client) (err error) {
-		defer progress.End()
-		result, err = backup.PrefixRestore{
-			Map:       c.mapName,
-			From:      cmp.Or(c.sourceMap, c.mapName),
-			Prefix:    c.prefix,
-			IgnoreAge: c.ignoreAge,
-			Txn:       func(ctx context.Context, t kv.Txn) (*kv.TxnResult, error) { return client.Txn(ctx, t) },
-			Progress:  progress.Show,
-		}.Run(ctx, framework.Interruptible(ctx, src), contents)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-
-	s.Notify(restoreWarning)
-	result.Location = contents.Location
-	if s.JSON {
-		return show.JSON(s.Stdout, result)
-	}
-	return show.Backup(s.Stdout, "restored selected keys of", result)
-}
-
-// openVerified decodes the entire backup given by the operand, and then opens it again. It accepts gaps only in a backup
-// that the operator named.
-func (c *restoreCommand) openVerified(
-	ctx context.Context, s framework.Session, progress *show.Progress,
-) (src io.ReadCloser, contents backup.Contents, err error) {
-	if isStream(c.source) {
-		if _, err := os.Stat(c.source); err != nil && c.source != "-" {
-			return nil, contents, err
-		}
-		return nil, contents, framework.UsageError("--prefix verifies the whole backup before it writes, " +
-			"so it cannot read from a pipe: save the backup to a file first")
-	}
-
-	file, err := archive.Find(ctx, c.source, archiveOptions(s, progress, c.keys))
-	if err != nil {
-		return nil, contents, err
-	}
-	contents, err = checkFile(ctx, file)
-	if err != nil && (file.Selected || !errors.Is(err, backup.ErrIncomplete)) {
-		return nil, contents, err
-	}
-
-	src, err = file.Open(ctx)
-	return src, contents, err
+	return "restored"
 }
 
 // openForRestore opens the backup given by the operand. It verifies a stored backup first, so that a corrupt one puts no
@@ -252,6 +184,9 @@ func (c *restoreCommand) openForRestore(
 func CheckRestored(result backup.Result, target backup.Target) error {
 	if target.Map != "" || len(result.Missing) == 0 {
 		return nil
+	}
+	if target.DryRun {
+		return fmt.Errorf("%w: only the other maps would be restored", backup.ErrIncomplete)
 	}
 	return fmt.Errorf("%w: all other maps were restored. Restore each missing map from another file with --map NAME",
 		backup.ErrIncomplete)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -21,6 +22,7 @@ import (
 	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 )
 
 // collectionBackups saves and restores the collections of a proxy with tiny pages.
@@ -60,14 +62,25 @@ func (b *collectionBackups) check(file []byte) backup.Contents {
 	return checked
 }
 
+func selectPrefix(prefix string) backup.Selection {
+	return backup.Selection{Names: []backup.Name{{Text: prefix, IsPrefix: true}}}
+}
+
+func openBytes(file []byte) func() (io.ReadCloser, error) {
+	return func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(file)), nil }
+}
+
 func (b *collectionBackups) restorePrefix(file []byte, prefix string) error {
-	_, err := backup.PrefixRestore{
-		Map: "default", From: "default", Prefix: prefix, Progress: b.Progress,
+	_, err := backup.PartialRestore{
+		Map: "default", From: "default", Selection: selectPrefix(prefix), Conflicts: backup.Overwrite, Progress: b.Progress,
+		Record: func(context.Context, wire.PartialRestore) error { return nil },
 		Txn: func(ctx context.Context, txn kv.Txn) (*kv.TxnResult, error) {
-			time.Sleep(b.txnDelay)
+			if txn.Writes() {
+				time.Sleep(b.txnDelay)
+			}
 			return b.Lib.Txn(ctx, txn)
 		},
-	}.Run(b.t.Context(), bytes.NewReader(file), b.check(file))
+	}.Run(b.t.Context(), openBytes(file), b.check(file))
 	return err
 }
 
@@ -203,7 +216,7 @@ func TestBackup_RestoresWholeCollections(t *testing.T) {
 	})
 }
 
-func TestPrefixRestore_AbandonsStalledCollection(t *testing.T) {
+func TestPartialRestore_AbandonsStalledCollection(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withCollectionBackups(t, func(t *testing.T, b *collectionBackups) {

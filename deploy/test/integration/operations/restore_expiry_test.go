@@ -15,6 +15,7 @@ import (
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 )
 
 // restoreSlack is how much later than its original deadline a restored key may expire, due to delays and rounding.
@@ -230,7 +231,7 @@ func saveExpiringKeys(t *testing.T) (file []byte, deadline time.Time) {
 	return file, deadline
 }
 
-func TestPrefixRestore_KeepsRemainingTTL(t *testing.T) {
+func TestPartialRestore_KeepsRemainingTTL(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()
 	file, deadline := saveExpiringKeys(t)
@@ -242,10 +243,11 @@ func TestPrefixRestore_KeepsRemainingTTL(t *testing.T) {
 		bc := c.Clients.Backup()
 		putAll(bc, "newer", "default")
 
-		res, err := backup.PrefixRestore{
-			Map: "default", From: "default", Prefix: "lo", Progress: bc.Progress,
-			Txn: func(ctx context.Context, txn kv.Txn) (*kv.TxnResult, error) { return bc.Lib.Txn(ctx, txn) },
-		}.Run(t.Context(), bytes.NewReader(file), checked)
+		res, err := backup.PartialRestore{
+			Map: "default", From: "default", Selection: selectPrefix("lo"), Progress: bc.Progress,
+			Record: func(context.Context, wire.PartialRestore) error { return nil },
+			Txn:    func(ctx context.Context, txn kv.Txn) (*kv.TxnResult, error) { return bc.Lib.Txn(ctx, txn) },
+		}.Run(t.Context(), openBytes(file), checked)
 		require.NoError(t, err)
 		require.Equal(t, []backup.Map{{Name: "default", Keys: 1, Revision: bc.Lib.Revision()}}, res.Maps)
 

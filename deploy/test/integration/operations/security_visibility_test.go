@@ -68,3 +68,23 @@ func TestRequestStats_ExcludeReportsOfReaders(t *testing.T) {
 		require.Less(t, v.LastHour.LongestUS, uint32(300_000_000))
 	})
 }
+
+func TestPartialRestore_IsRecordedOnlyForWriters(t *testing.T) {
+	t.Parallel()
+	framework.WithCluster(t, framework.Options{Nodes: 2, Monitors: 1, Secret: true}, func(t *testing.T, c *framework.Cluster) {
+		c.Admin.CreateMap("orders")
+		writer := c.Admin.AddUser(wire.UserRequest{Name: "writer", Permission: "write", Map: "orders"})
+		reader := c.Admin.AddUser(wire.UserRequest{Name: "reader", Permission: "read", Map: "orders"})
+		time.Sleep(framework.UserPropagationDelay)
+
+		for _, addr := range c.Addresses() {
+			record := func(u framework.Login, name string) string {
+				resp := u.Request(http.MethodPost, addr+wire.PathPartialRestore, `{"name":"`+name+`"}`)
+				return fmt.Sprint(resp.Status, " ", string(resp.Body))
+			}
+			require.Regexp(t, "^200 ", record(writer, "orders"))
+			require.Regexp(t, "^403 ", record(reader, "orders"))
+			require.Equal(t, record(writer, "nothing"), record(writer, "default"))
+		}
+	})
+}
