@@ -231,6 +231,20 @@ func (j *Journal) firstLocked() protocol.Seq {
 	return j.last.Seq + 1
 }
 
+// SnapshotSeq returns the seq of the latest snapshot, or 0 if there is none.
+func (j *Journal) SnapshotSeq() protocol.Seq {
+	j.mu.RLock()
+	defer j.mu.RUnlock()
+	return j.snapshot.Seq
+}
+
+// HasActiveRecords reports whether the active segment contains records, which Trim cannot remove before a Rotate.
+func (j *Journal) HasActiveRecords() bool {
+	j.mu.RLock()
+	defer j.mu.RUnlock()
+	return j.active().first > 0
+}
+
 // Boundaries returns the start of every epoch since seq 1, oldest first. The caller must not modify the slice.
 func (j *Journal) Boundaries() []protocol.Boundary {
 	j.mu.RLock()

@@ -2,13 +2,11 @@ package replica
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/store"
 	"understudy.example/pkg/sys/wake"
 )
 
@@ -134,16 +132,8 @@ func (s *scrubber) repair(ctx context.Context) {
 // replaceUpTo replaces the snapshot and the segments up to end with a new snapshot. A standby that still needs the
 // trimmed records receives a snapshot instead.
 func (s *scrubber) replaceUpTo(ctx context.Context, end protocol.Seq) error {
-	applied := func(v *store.ReadView) bool {
-		return v.Position().Seq >= min(end, s.opts.Journal.Last().Seq) // The journal may have been truncated since.
-	}
-	if !s.snapshots.published.await(ctx, maxRepairDelay, applied) {
-		return fmt.Errorf("record %d is not committed yet", end)
-	}
-	if s.snapshots.published.view.Load().Position().Seq > 0 { // An empty map has no snapshot.
-		if _, err := s.snapshots.write(ctx); err != nil {
-			return err
-		}
+	if err := s.snapshots.writeUpTo(ctx, end, maxRepairDelay); err != nil {
+		return err
 	}
 	return s.opts.Journal.Trim(end + 1)
 }

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"regexp"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -20,15 +18,12 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// The numbers of docs/erasing-data.md. A round of filler is shorter here, so that the test writes no more than it must.
+// The numbers of docs/erasing-data.md. The day is shorter here, because virtual time is not free.
 const (
 	sweepWait        = time.Minute
 	fillerNames      = 3000
 	fillerNameDigits = 8000
-	historyWait      = 12 * time.Minute
-	erasingSnapshots = 2
-	fillerWrites     = 250
-	fillerBytes      = 32 << 10
+	rewriteInterval  = 14 * time.Minute
 )
 
 // Strings that occur only in the data to erase.
@@ -49,6 +44,7 @@ func TestErasure_RemovesDeletedDataFromBothNodes(t *testing.T) {
 	o.Node = func(_ string, o *appnode.Options) {
 		o.SnapshotBytes = appnode.DefaultOptions().SnapshotBytes
 		o.HistoryBytes = 62 << 20
+		o.RewriteInterval = rewriteInterval
 	}
 
 	framework.WithProxiedPair(t, o, func(t *testing.T, p *framework.ProxiedPair) {
@@ -67,17 +63,14 @@ func TestErasure_RemovesDeletedDataFromBothNodes(t *testing.T) {
 		time.Sleep(sweepWait)
 		requireOnBothNodes(p, markers)
 
-		// Steps 2 and 3 remove the data from the history, but not from the journal.
+		// Step 2 removes the names from the history, but not from the journal.
 		for i := range fillerNames {
 			require.Equal(t, "OK", operator.Do("SETEX", fmt.Sprintf("erase-%0*d", fillerNameDigits, i), "1", "x"))
 		}
-		time.Sleep(historyWait)
 		requireOnBothNodes(p, markers)
 
-		// Steps 4 and 5.
-		fillUntilSnapshots(p, operator)
-
-		// Step 6.
+		// Steps 3 and 4.
+		time.Sleep(rewriteInterval)
 		for _, node := range p.Nodes.Names() {
 			require.Empty(t, searchDataDir(p, node, markers), node)
 		}
@@ -132,32 +125,6 @@ func startOrders(t *testing.T, client framework.RedisClient) (stop func() int) {
 	})
 	t.Cleanup(func() { stop() })
 	return stop
-}
-
-// fillUntilSnapshots writes rounds of filler until each node has logged erasingSnapshots more snapshots of shop.
-func fillUntilSnapshots(p *framework.ProxiedPair, client framework.RedisClient) {
-	written := func(node string) (n int) {
-		for _, line := range p.Logs.Matching(regexp.MustCompile(`snapshot written`)) {
-			if strings.Contains(line, node) && strings.Contains(line, "shop") {
-				n++
-			}
-		}
-		return n
-	}
-	want := map[string]int{}
-	for _, node := range p.Nodes.Names() {
-		want[node] = written(node) + erasingSnapshots
-	}
-
-	filler := strings.Repeat("x", fillerBytes)
-	for node := range want {
-		for round := 0; written(node) < want[node]; round++ {
-			require.Less(p.T, round, 100, "%s writes no snapshots", node)
-			for range fillerWrites {
-				require.Equal(p.T, "OK", client.Do("SETEX", "erase-filler", "1", filler))
-			}
-		}
-	}
 }
 
 // requireOnBothNodes fails the test unless each node's data directory contains every marker.
