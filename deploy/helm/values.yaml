@@ -129,6 +129,10 @@ backup:
   destination: ""
   # -- A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
   existingSecret: ""
+  # -- A Secret whose key "key" is a file from age-keygen, which encrypts the backups. A new destination needs one.
+  existingKeySecret: ""
+  # -- Stores the backups unencrypted instead, even in a new destination or after encrypted ones.
+  unencrypted: false
   # -- An existing ServiceAccount, for access to S3 by workload identity. It overrides jobs.serviceAccountName.
   serviceAccountName: ""
   # -- An existing PersistentVolumeClaim that receives the backups instead of S3.

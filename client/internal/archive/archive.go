@@ -32,6 +32,8 @@ type storage interface {
 	create(ctx context.Context, name string, write func(io.Writer) error) error
 	rename(ctx context.Context, from, to string) error
 	remove(ctx context.Context, name string) error
+	// isVersioned reports whether removed files still occupy space. It is known only after a call to create.
+	isVersioned() bool
 	// location returns the path or URL of a file.
 	location(name string) string
 }
@@ -100,6 +102,12 @@ func (a *Archive) Save(ctx context.Context, req SaveRequest) (location string, e
 	added, ok := parseName(name)
 	if !ok {
 		return "", fmt.Errorf("name the backup: invalid cluster ID %q", req.Cluster)
+	}
+
+	if a.opts.Keys.isMissing() {
+		if err := a.checkPlain(ctx, added); err != nil {
+			return "", err
+		}
 	}
 
 	// A killed run leaves a temporary file, whose space this run may need.
@@ -226,11 +234,14 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind
 		}
 	}
 
-	surplusOfValid := surplusComplete
+	var surplus []entry
+	var notes []string
 	if added.isEncrypted() {
-		surplusOfValid = surplusWithKey
+		surplus, notes = surplusWithKey(append(valid, added), keep)
+	} else {
+		unread, _ := splitEncrypted(history[complete])
+		surplus, notes = surplusWithoutKey(append(valid, added), unread, keep)
 	}
-	surplus, notes := surplusOfValid(append(valid, added), keep)
 	for _, note := range notes {
 		a.opts.Notify(note)
 	}
@@ -246,9 +257,6 @@ func (a *Archive) pruneBefore(ctx context.Context, added entry, history map[kind
 func (a *Archive) verify(ctx context.Context, e *entry) error {
 	contents, err := a.listedFile(*e).Check(ctx)
 	if err != nil {
-		return err
-	}
-	if err := contents.CheckCurrent(); err != nil {
 		return err
 	}
 
@@ -326,7 +334,7 @@ func (a *Archive) remove(ctx context.Context, entries []entry) error {
 	for _, e := range entries {
 		switch err := a.storage.remove(ctx, e.name); {
 		case err == nil || errors.Is(err, fs.ErrNotExist):
-			a.opts.Notify("deleted " + e.name)
+			a.notifyRemoved(e)
 		case errors.Is(err, fs.ErrPermission):
 			firstErr = cmp.Or(firstErr, err)
 		default:
@@ -334,4 +342,14 @@ func (a *Archive) remove(ctx context.Context, entries []entry) error {
 		}
 	}
 	return firstErr
+}
+
+// notifyRemoved reports a removal. Versions exist to survive deletions, so only the bucket's owner may remove them.
+func (a *Archive) notifyRemoved(e entry) {
+	if !a.storage.isVersioned() {
+		a.opts.Notify("deleted " + e.name)
+		return
+	}
+	a.opts.Notify(fmt.Sprintf("marked %s as deleted: the bucket has versioning, so the backup is stored until "+
+		"a lifecycle rule expires noncurrent versions (NoncurrentVersionExpiration)", e.name))
 }

@@ -209,12 +209,12 @@ func TestSave_CountsOnlyVerifiedBackups(t *testing.T) {
 	f.requireFiles(names[1:], added)
 }
 
-// Without a monitor, a stale backup passes backup.Check. It must not displace a current one, even if it was not renamed.
+// A stale backup that was taken without a monitor must not displace a current one, even if it was not renamed.
 func TestSave_DoesNotCountStaleBackups(t *testing.T) {
 	fromNode := strings.Replace(header, `"maps"`, `"by_node":"app1","maps"`, 1)
 	stale := withSum(withSum(withSum(fromNode) + `{"type":"map","map":"orders","revision":"9","keys":0,"may_be_old":true}` + "\n"))
 	_, err := backup.Check(strings.NewReader(stale))
-	require.NoError(t, err)
+	require.ErrorIs(t, err, backup.ErrIncomplete)
 
 	f := newFixture(t)
 	names := f.putDaily(backupOf(0, 0), stale)

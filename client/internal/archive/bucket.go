@@ -79,6 +79,7 @@ type bucket struct {
 	name       string
 	prefix     string             // empty, or ends with a slash
 	encryption encrypt.ServerSide // of uploads; may be nil
+	versionID  string             // of the latest upload
 }
 
 func openBucket(ctx context.Context, location string, opts Options) (*bucket, error) {
@@ -173,6 +174,10 @@ func (b *bucket) rename(ctx context.Context, from, to string) error {
 func (b *bucket) remove(ctx context.Context, name string) error {
 	return b.wrap("delete", name, b.s3.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
 }
+
+// isVersioned relies on the upload's response, because querying the bucket would need another permission. S3 calls the
+// version "null" while versioning is suspended.
+func (b *bucket) isVersioned() bool { return b.versionID != "" && b.versionID != "null" }
 
 // wrap classifies an error of the library, and adds the operation and a remedy. It returns nil if err is nil.
 func (b *bucket) wrap(operation, name string, err error) error {
@@ -331,7 +336,8 @@ func (u *upload) complete() error {
 	}
 
 	opts := minio.PutObjectOptions{ServerSideEncryption: u.repeated}
-	_, err := u.bucket.s3.CompleteMultipartUpload(u.ctx, u.bucket.name, u.key(), u.id, u.parts, opts)
+	info, err := u.bucket.s3.CompleteMultipartUpload(u.ctx, u.bucket.name, u.key(), u.id, u.parts, opts)
+	u.bucket.versionID = info.VersionID
 	return u.bucket.wrap("upload", u.name, err)
 }
 

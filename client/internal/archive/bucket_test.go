@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/pem"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -345,4 +347,76 @@ func TestUpload_AcceptsPagesDuringSlowPart(t *testing.T) {
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 		require.Zero(t, time.Since(start))
 	})
+}
+
+// uploadResult is a successful response to every request of a multipart upload.
+const uploadResult = "<Result><Bucket>backups</Bucket><UploadId>7</UploadId></Result>"
+
+func writeNothing(io.Writer) error { return nil }
+
+// openInMemory opens a bucket whose requests reach handler over in-memory connections, so that time can be virtual.
+func openInMemory(t *testing.T, handler http.HandlerFunc) *bucket {
+	network := memnet.New(1)
+	listener, err := network.Host("store").Listen(t.Context(), "store:80")
+	require.NoError(t, err)
+	server := &http.Server{Handler: handler, ReadHeaderTimeout: time.Hour}
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(func() { require.NoError(t, server.Close()) })
+
+	transport := &http.Transport{DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+		conn, err := network.Host("cli").Dial(ctx, "tcp", address)
+		return deadlineConn{Conn: conn, timeout: time.Minute}, err
+	}}
+	t.Cleanup(transport.CloseIdleConnections)
+
+	s3, err := minio.NewCore("store", &minio.Options{Region: "here", Transport: &timeoutBreaker{next: transport}, MaxRetries: maxAttempts})
+	require.NoError(t, err)
+	return &bucket{s3: s3, name: "backups"}
+}
+
+func TestUpload_WaitsOutThrottling(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		end := time.Now().Add(5 * time.Second)
+		b := openInMemory(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPut && time.Now().Before(end) {
+				http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+				return
+			}
+			_, _ = io.WriteString(w, uploadResult)
+		})
+		require.NoError(t, b.create(t.Context(), "name", writeNothing))
+	})
+}
+
+func TestUpload_GivesUpSoonIfStoreHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := openInMemory(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+
+		start := time.Now()
+		require.ErrorIs(t, b.create(t.Context(), "name", writeNothing), errUnavailable)
+		require.Less(t, time.Since(start), 5*time.Minute)
+	})
+}
+
+func TestRemove_ReportsThatVersionsRemain(t *testing.T) {
+	setEnv(t, accessKey)
+	for version, want := range map[string]string{"": "^deleted old$", "null": "^deleted old$", "v1": "versioning.*NoncurrentVersionExpiration"} {
+		serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodDelete {
+				w.WriteHeader(http.StatusNoContent)
+				return
+			}
+			w.Header().Set("X-Amz-Version-Id", version)
+			_, _ = io.WriteString(w, uploadResult)
+		})
+		var notice string
+		opts := testOptions()
+		opts.Notify = func(text string) { notice = text }
+		a, err := Open(t.Context(), "s3://backups", opts)
+		require.NoError(t, err)
+
+		require.NoError(t, a.storage.create(t.Context(), "new", writeNothing))
+		require.NoError(t, a.remove(t.Context(), []entry{{name: "old"}}))
+		require.Regexp(t, want, notice)
+	}
 }

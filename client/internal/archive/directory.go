@@ -93,6 +93,8 @@ func (d directory) remove(_ context.Context, name string) error {
 	return dir.Remove(name)
 }
 
+func (directory) isVersioned() bool { return false }
+
 // WriteFile replaces the named file with the output of write, leaving it untouched if write fails. The new file is
 // readable only by its owner. The temporary name is random because the directory may be writable by other users.
 //

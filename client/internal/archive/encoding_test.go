@@ -329,6 +329,9 @@ func TestSave_KeepsBackupsThatItCannotDecrypt(t *testing.T) {
 	for name, newFixture := range map[string]func(*testing.T) *fixture{"no key": newFixture, "a key": newFixtureWithKey} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
+			if !f.opts.Keys.isSet() {
+				f.opts.Keys = Unencrypted()
+			}
 			valid := backupOf(1, 0)
 			foreign, ours := encode(t, keysOf(t, newKey(t)), valid), encode(t, f.opts.Keys, valid)
 

@@ -17,6 +17,8 @@ type Keys struct {
 	identities []age.Identity
 	// isUploadOnly is set if the first key is a public one.
 	isUploadOnly bool
+	// isDeclined is set by [Unencrypted].
+	isDeclined bool
 }
 
 // ReadKeys reads a file with one private or public key on each line. It skips blank lines and those that begin with #.
@@ -79,6 +81,8 @@ func (k Keys) CheckSave(dest string, keep int) error {
 			"use the private key, or pass --keep 0")
 	case !k.isSet() && strings.HasSuffix(dest, encryptedSuffix) && !IsArchive(dest):
 		return fmt.Errorf("%s is named as encrypted, but no key is set: add --key-file FILE, or use another name", dest)
+	case k.isMissing() && dest != "-" && isEncryptedFile(dest):
+		return fmt.Errorf("%s is encrypted, but no key is set: %s", dest, keyRemedy)
 	}
 	return nil
 }

@@ -93,6 +93,20 @@ func surplusWithKey(backups []entry, keep int) (surplus []entry, notes []string)
 	return slices.DeleteFunc(surplus, func(e entry) bool { return retained[e.name] || evidence[e.name] }), notes
 }
 
+// surplusWithoutKey is [surplusComplete] for a run that cannot read the encrypted backups. Those may be the only evidence
+// of a loss, so it leaves the plain backups that precede any of them to a run with the key.
+func surplusWithoutKey(backups, encrypted []entry, keep int) (surplus []entry, notes []string) {
+	candidates, notes := surplusComplete(backups, keep)
+	for _, e := range candidates {
+		if len(encrypted) > 0 && e.time.Before(encrypted[len(encrypted)-1].time) {
+			notes = append(notes, fmt.Sprintf("keeping %s: a later, encrypted backup may show a data loss", e.name))
+		} else {
+			surplus = append(surplus, e)
+		}
+	}
+	return surplus, notes
+}
+
 // firstLoss returns the first of the later backups that has lost one of before's maps, and that map.
 func firstLoss(before entry, later []entry) (_ entry, mapName string, found bool) {
 	names := slices.Sorted(maps.Keys(before.keys))

@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -28,8 +29,11 @@ import (
 
 const (
 	defaultEndpoint = "https://s3.amazonaws.com"
-	// maxAttempts is the number of times that a request is sent to the object store.
-	maxAttempts = 4
+	// maxAttempts is the number of times that a request is sent to the object store. The library pauses for half a second
+	// on average, so this waits out about 14 s of throttling or other errors.
+	maxAttempts = 30
+	// maxTimeouts is the number of consecutive attempts that may time out; see [timeoutBreaker].
+	maxTimeouts = 4
 	// roleTimeout limits a request for a role's credentials.
 	roleTimeout = 10 * time.Second
 )
@@ -61,7 +65,7 @@ func newS3Client(ctx context.Context, timeout time.Duration) (*minio.Core, error
 	s3, err := minio.NewCore(endpoint.Host, &minio.Options{
 		Creds:        credentials.New(sdkCredentials{settings.Credentials}),
 		Secure:       endpoint.Scheme == "https",
-		Transport:    transport,
+		Transport:    &timeoutBreaker{next: transport},
 		Region:       settings.bucketRegion, // if empty, the bucket is queried
 		BucketLookup: addressing,
 		MaxRetries:   maxAttempts,
@@ -246,6 +250,30 @@ func newTransport(timeout time.Duration) *http.Transport {
 			return deadlineConn{Conn: conn, timeout: timeout}, nil
 		},
 	}
+}
+
+// timeoutBreaker is a circuit breaker that fails all requests after maxTimeouts consecutive timeouts. The library retries
+// every failure alike, so an unresponsive store would otherwise block a command for maxAttempts timeouts.
+type timeoutBreaker struct {
+	next     http.RoundTripper
+	timeouts atomic.Int32
+}
+
+func (b *timeoutBreaker) RoundTrip(r *http.Request) (*http.Response, error) {
+	if b.timeouts.Load() >= maxTimeouts {
+		if r.Body != nil {
+			_ = r.Body.Close() // It was not read.
+		}
+		return nil, os.ErrDeadlineExceeded
+	}
+
+	response, err := b.next.RoundTrip(r)
+	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded) {
+		b.timeouts.Add(1)
+	} else {
+		b.timeouts.Store(0)
+	}
+	return response, err
 }
 
 // proxyFor is like [http.ProxyFromEnvironment], but exempts the link-local services that supply a role's credentials.

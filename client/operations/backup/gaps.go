@@ -43,8 +43,7 @@ func newMissing(name, reason string) Missing {
 	return Missing{Map: name, Reason: protocol.SanitizeLine(reason, maxReasonBytes)}
 }
 
-// check returns an error wrapping [ErrIncomplete] if the backup is incomplete. A stale replica is not an error when no
-// monitor is available: failover is impossible then, so it is the best source there is.
+// check returns an error wrapping [ErrIncomplete] if the backup is incomplete.
 func (g Gaps) check() error {
 	switch n := len(g.Missing); {
 	case g.Restoring:
@@ -53,16 +52,7 @@ func (g Gaps) check() error {
 		return fmt.Errorf("%w: missing map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
 	case n > 1:
 		return fmt.Errorf("%w: missing map %s and %d more", ErrIncomplete, g.Missing[0].Map, n-1)
-	case g.SourceNode == "":
-		return g.CheckCurrent()
-	}
-	return nil
-}
-
-// CheckCurrent returns an error wrapping [ErrIncomplete] if a map may be stale, even if no monitor was available. Such a
-// backup can contain older data than the one before it, so it must not replace that one.
-func (g Gaps) CheckCurrent() error {
-	if len(g.MaybeStale) > 0 {
+	case len(g.MaybeStale) > 0:
 		return fmt.Errorf("%w: it may be missing the latest writes to map %.500s", ErrIncomplete, strings.Join(g.MaybeStale, ", "))
 	}
 	return nil

@@ -1,6 +1,13 @@
 {{- $backup := .Values.backup }}
 {{- if or $backup.destination $backup.existingClaim }}
 {{- $name := printf "%s-backup" (include "understudy.fullname" .) }}
+{{- /* The key is named by a variable, so that a restore, which replaces the arguments, finds it too. */}}
+{{- $jobs := deepCopy .Values.jobs }}
+{{- if or $backup.existingKeySecret $backup.unencrypted }}
+  {{- $keyFile := empty $backup.existingKeySecret | ternary "none" "/etc/understudy-backup/key" }}
+  {{- $variable := dict "name" "UNDERSTUDY_BACKUP_KEY_FILE" "value" $keyFile }}
+  {{- $_ := set $jobs "extraEnv" (append ($jobs.extraEnv | default list) $variable) }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -30,12 +37,22 @@ spec:
               envFrom:
                 - secretRef: {name: {{ include "understudy.secretName" (list $ .) | quote }}}
               {{- end }}
-              {{- include "understudy.container" (list . .Values.jobs) | nindent 14 }}
+              {{- include "understudy.container" (list . $jobs) | nindent 14 }}
+                {{- if $backup.existingKeySecret }}
+                - {name: backup-key, mountPath: /etc/understudy-backup, readOnly: true}
+                {{- end }}
                 {{- if $backup.existingClaim }}
                 - {name: backups, mountPath: /backups}
                 {{- end }}
           volumes:
-            {{- include "understudy.volumes" (list . .Values.jobs) | nindent 12 }}
+            {{- include "understudy.volumes" (list . $jobs) | nindent 12 }}
+            {{- with $backup.existingKeySecret }}
+            - name: backup-key
+              secret:
+                secretName: {{ include "understudy.secretName" (list $ .) | quote }}
+                defaultMode: 0440
+                items: [{key: key, path: key}]
+            {{- end }}
             {{- if $backup.existingClaim }}
             - name: backups
               persistentVolumeClaim: {claimName: {{ quote $backup.existingClaim }}}

@@ -19,6 +19,9 @@
 {{- if and (or .Values.backup.existingSecret .Values.backup.serviceAccountName) (not .Values.backup.destination) }}
   {{- fail "backup has credentials, but no bucket: set backup.destination to s3://BUCKET/PREFIX" }}
 {{- end }}
+{{- if and .Values.backup.existingKeySecret .Values.backup.unencrypted }}
+  {{- fail "backups are encrypted or not: set either backup.existingKeySecret or backup.unencrypted" }}
+{{- end }}
 {{- if and .Values.podMonitor.enabled (not .Values.podMonitor.existingSecret) }}
   {{- fail "metrics require a login: set podMonitor.existingSecret as in docs/kubernetes.md#monitor" }}
 {{- end }}

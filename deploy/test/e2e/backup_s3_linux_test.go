@@ -170,10 +170,14 @@ func (s *s3Backups) proxy(fault func(http.ResponseWriter, *http.Request) http.Re
 }
 
 func (s *s3Backups) checkRotation() {
+	require.Contains(s.t, s.backup("", "save", s3Prefix).stderr, "no key is set")
+
 	var saved []string
+	choice := "UNDERSTUDY_BACKUP_KEY_FILE=none"
 	for _, value := range []string{"first", "second", "third"} {
 		s.succeeds(s.client("put", "name", value))
-		saved = append(saved, s.save("", "2"))
+		saved = append(saved, s.save(choice, "2"))
+		choice = "" // A prefix with plain backups continues.
 	}
 	require.Equal(s.t, saved[1:], s.objects())
 	require.Contains(s.t, s.succeeds(s.backup("", "verify", s3Prefix+"/")), saved[2])

@@ -282,6 +282,28 @@ podMonitor: {labels: {release: prometheus}}`))
 	require.Equal(t, "test", objects["Pod/understudy-test"].Metadata.Annotations["helm.sh/hook"])
 }
 
+func TestChart_PassesBackupKey(t *testing.T) {
+	requireHelm(t)
+	template := func(values string) (string, error) {
+		return helm(t, "template", "understudy", chart, "--set", "backup.destination=s3://b,"+values)
+	}
+
+	for values, want := range map[string]string{
+		"backup.existingKeySecret=age": `(?s)value: /etc/understudy-backup/key\n.*mountPath: /etc/understudy-backup,.*secretName: "age"`,
+		"backup.unencrypted=true":      `UNDERSTUDY_BACKUP_KEY_FILE\s+value: none\n`,
+	} {
+		out, err := template(values)
+		require.NoError(t, err, out)
+		require.NotEmpty(t, parse(t, out))
+		require.Regexp(t, want, out)
+		require.Equal(t, 1, strings.Count(out, "UNDERSTUDY_BACKUP_KEY_FILE"), "other jobs must not get it")
+	}
+
+	out, err := template("backup.existingKeySecret=age,backup.unencrypted=true")
+	require.Error(t, err)
+	require.Contains(t, out, "encrypted or not")
+}
+
 func TestChart_BacksUpWithUploadOnlyIdentity(t *testing.T) {
 	requireHelm(t)
 	objects := render(t, "backup.destination=s3://b,backup.keep=0,backup.serviceAccountName=uploader,jobs.serviceAccountName=jobs")

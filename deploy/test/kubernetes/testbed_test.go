@@ -29,7 +29,7 @@ const (
 )
 
 var programs = strings.Fields(`make podman containerd runc iptables conntrack ip busybox openssl curl etcd coredns minio
-	helm kubectl kubelet kube-proxy kube-apiserver kube-controller-manager kube-scheduler`)
+	age-keygen helm kubectl kubelet kube-proxy kube-apiserver kube-controller-manager kube-scheduler`)
 
 // buildImage saves the output of make image under two tags. Podman's storage is private to the mount namespace.
 const buildImage = `mount -t tmpfs none /var/lib

@@ -42,6 +42,7 @@ func (c *saveCommand) Spec() framework.Spec {
 DEST is a file, - for standard output, a directory, or s3://BUCKET/PREFIX. In
 the last two, the backup is named automatically. S3 uses the AWS_* variables.
 Those backups are compressed, like any with a key or a name that ends in .gz.
+A new S3 prefix, or a DEST with encrypted backups, needs --key-file.
 
 Writes continue during the backup. If no monitor is running, name a node with
 --monitor. --timeout (1m) applies to each request.`,
@@ -184,7 +185,7 @@ func (c *saveCommand) saveToArchive(
 		Keep:    c.keep,
 		Write: func(w io.Writer) (err error) {
 			result, err = cluster.SaveInventory(ctx, w, "", inventory)
-			return cmp.Or(err, result.CheckCurrent())
+			return err
 		},
 	})
 	result.Location = location

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -90,7 +89,6 @@ func checkFile(ctx context.Context, file archive.File) (backup.Contents, error) 
 	contents, err := file.Check(ctx)
 	if file.Selected {
 		contents.Location = file.Location
-		err = cmp.Or(err, contents.CheckCurrent()) // An upload-only key cannot mark a stale backup as incomplete.
 	}
 
 	switch {

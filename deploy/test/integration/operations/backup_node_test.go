@@ -62,7 +62,11 @@ func TestBackup_ThroughNode(t *testing.T) {
 		requireGaps := func(node string, want backup.Gaps) {
 			t.Helper()
 			found, err := saveAt(bc, node)
-			require.NoError(t, err)
+			if len(want.MaybeStale) > 0 {
+				require.ErrorIs(t, err, backup.ErrIncomplete)
+			} else {
+				require.NoError(t, err)
+			}
 			require.Equal(t, want, found.Gaps)
 			require.Equal(t, []int{1, 20, 1}, []int{found.Maps[0].Keys, found.Maps[1].Keys, found.Users})
 		}
