@@ -46,6 +46,10 @@ const (
 	releasing
 )
 
+// passesAfterViolation is how many conformance tests in a row must pass before a store that has failed one is used again.
+// A store with a race passes some tests by chance, so retrying until the first pass would always end up accepting it.
+const passesAfterViolation = 10
+
 // conformance is the result of the last conclusive conformance test.
 type conformance uint8
 
@@ -66,6 +70,7 @@ type Voter struct {
 	status      protocol.WitnessStatus
 	object      Object // last object read or written
 	conformance conformance
+	passes      int // conformance tests passed since the last violation
 	task        task
 	step        Step // step in progress
 
@@ -248,9 +253,13 @@ func (v *Voter) SetConformance(violation string, err error) {
 		v.status.ConformanceError = protocol.SanitizeLine(err.Error(), protocol.MaxWitnessFaultLength)
 	case violation != "":
 		v.conformance, v.status.ConformanceError = failed, protocol.SanitizeLine(violation, protocol.MaxWitnessFaultLength)
+		v.passes = 0
+	case v.conformance == failed && v.passes+1 < passesAfterViolation:
+		v.passes++
 	default:
 		v.conformance, v.status.ConformanceError = passed, ""
 	}
+	v.status.Unsafe = v.conformance == failed
 }
 
 // NextRead returns the time at which Next will start a read, unless something else happens first.

@@ -374,6 +374,23 @@ func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 	require.Equal(t, "log read write", f.run(), "an acquire does not wait for the first test")
 }
 
+// A store with a race passes some tests by chance.
+func TestVoter_TrustsFailedStoreOnlyAfterManyPasses(t *testing.T) {
+	f := newFixture(t)
+	for range 2 {
+		f.SetConformance("it lies", nil)
+		for range passesAfterViolation - 1 {
+			f.SetConformance("", nil)
+			require.True(t, f.Status(f.raft).Unsafe)
+			require.ErrorContains(t, f.checkCanRunWithoutPeer(), "it lies")
+		}
+	}
+
+	f.SetConformance("", nil)
+	require.False(t, f.Status(f.raft).Unsafe)
+	require.Empty(t, f.Status(f.raft).ConformanceError)
+}
+
 func TestCheckCanRunWithoutPeer_ReportsReason(t *testing.T) {
 	require.EqualError(t, protocol.WitnessStatus{}.CheckCanRunWithoutPeer("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)

@@ -22,11 +22,15 @@ func (c *checker) checkMonitors() {
 
 	witness, hasWitness := c.Witness()
 	if witness.WitnessFault != "" {
+		nextStep := checkBucket
+		if witness.BucketUnsafe {
+			nextStep = "Start or replace the other monitor, and then replace the bucket with one in another object store"
+		}
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: clusterSubject,
 			Summary:  "the remaining monitor cannot use the bucket",
 			Impact:   "It continues alone only until it restarts or stalls",
-			NextStep: checkBucket,
+			NextStep: nextStep,
 			Detail:   witness.WitnessFault,
 		})
 	}
@@ -101,6 +105,16 @@ func (c *checker) checkMonitor(m wire.MonitorStatus) {
 			Impact:   needsPeer,
 			NextStep: "Wait if it has just stopped or returned, and check both monitors' logs if this persists",
 			Detail:   m.WitnessFault,
+		})
+	case m.BucketUnsafe:
+		c.add(Finding{
+			Code: WitnessUnusable, Subject: s,
+			Summary:  "monitor " + m.Name + " found the bucket unsafe",
+			Impact:   needsPeer,
+			NextStep: "Give both monitors the key of another object store, and run",
+			Command: fmt.Sprintf("understudy monitor remove %[1]s && understudy monitor add %[1]s https://HOST/BUCKET/PREFIX",
+				witness.Name),
+			Detail: m.WitnessFault,
 		})
 	case m.LogBehindWitness:
 		c.add(Finding{

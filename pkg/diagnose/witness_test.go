@@ -30,3 +30,15 @@ func TestLogBehindWitness_ReplacesBucketOnlyIfBothAreBehind(t *testing.T) {
 	c.Monitors[0].WitnessPending = true
 	require.Equal(t, causes, Check(c, now).RootCauses())
 }
+
+func TestUnsafeBucket_IsReplaced(t *testing.T) {
+	c := healthy()
+	addWitness(&c)
+	c.Monitors[0].WitnessFault = "any text"
+	require.Empty(t, Check(c, now).RootCauses()[0].Command, "an inconclusive test")
+
+	c.Monitors[0].BucketUnsafe = true
+	cause := Check(c, now).RootCauses()[0]
+	require.Equal(t, WitnessUnusable, cause.Code)
+	require.Equal(t, "understudy monitor remove vote && understudy monitor add vote https://HOST/BUCKET/PREFIX", cause.Command)
+}

@@ -15,6 +15,8 @@ type WitnessStatus struct {
 	Acquired         bool     `json:"acquired,omitzero"`           // the monitor holds the witness
 	// LogStale is set if the monitor's log ends before the index in the witness's object, so that it may not write it.
 	LogStale bool `json:"log_stale,omitzero"`
+	// Unsafe is set if ConformanceError is a proven defect of the store, rather than an inconclusive test.
+	Unsafe bool `json:"unsafe,omitzero"`
 }
 
 // MaxWitnessFaultLength limits the error texts of a [WitnessStatus], in bytes.

@@ -21,9 +21,17 @@ const (
 	// writeInterval is the delay between writes once the store has throttled a request. Some stores allow one write per
 	// second.
 	writeInterval = 1100 * time.Millisecond
+	// A test has minCollisions rounds of simultaneous writes, and up to maxCollisions if they fit in collisionBudget. The
+	// budget is short because failover is unavailable until a new witness has passed.
+	minCollisions, maxCollisions = 3, 10
+	collisionBudget              = 500 * time.Millisecond
+	// collisionCutoff is the time into a test after which one round is enough, so that a slow store can pass.
+	collisionCutoff = 7 * time.Second
 	// removeTimeout bounds the deletion of the test object.
 	removeTimeout = writeInterval + time.Second
 )
+
+const flawTwoWinners = "the store accepted two writes conditional on the same ETag"
 
 var (
 	errRejected = errors.New("the store rejected a write with a matching ETag: if this recurs, use another store")
@@ -72,6 +80,7 @@ type conformanceTest struct {
 
 // run performs the test. It uses few requests, because a slow store must pass within an admin request's timeout.
 func (t *conformanceTest) run(ctx context.Context) error {
+	cutoff := time.Now().Add(collisionCutoff)
 	before, err := t.read(ctx) // Also verifies that the key is permitted to detect a missing object.
 	if err != nil {
 		return err
@@ -96,7 +105,10 @@ func (t *conformanceTest) run(ctx context.Context) error {
 	if current, err := t.read(ctx); t.flaw == "" && current != t.etag {
 		return cmp.Or(err, errStale)
 	}
-	return t.expectRejection(ctx, old, "the store ignores If-Match")
+	if err := t.expectRejection(ctx, old, "the store ignores If-Match"); err != nil || t.flaw != "" {
+		return err
+	}
+	return t.collideRepeatedly(ctx, cutoff)
 }
 
 // withEitherQuoting runs step. If the store rejects the current ETag, it retries once with the other form of If-Match,
@@ -198,7 +210,7 @@ func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 		}
 		switch {
 		case loser.isSuccess():
-			t.flaw = "the store accepted two writes conditional on the same ETag"
+			t.flaw = flawTwoWinners
 			return nil
 		case winner.isSuccess() && loser.isRejection():
 			return nil
@@ -274,6 +286,81 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 	release.Notify()
 	writes.Wait()
 	return slow, fast, cmp.Or(slowErr, fastErr)
+}
+
+// collideRepeatedly looks for a store that checks the precondition once it has the body, but commits in a separate step.
+// Only writes that arrive between those steps both succeed, so a round can miss the flaw. Only a round with a single
+// winner counts. The loser may fail in any way, because a monitor relies only on a success.
+func (t *conformanceTest) collideRepeatedly(ctx context.Context, cutoff time.Time) error {
+	start := time.Now()
+	requiredRounds := func() int {
+		switch {
+		case time.Now().After(cutoff):
+			return 1
+		case time.Since(start) > collisionBudget:
+			return minCollisions
+		}
+		return maxCollisions
+	}
+
+	var undecidedErr error
+	for decided := 0; decided < requiredRounds(); {
+		winner, loser, err := t.collide(ctx)
+		if err != nil {
+			return cmp.Or(undecidedErr, err)
+		}
+		t.dropConnection()
+		if loser.isSuccess() {
+			winner, loser = loser, winner
+		}
+
+		isRetryable := func(r response) bool { return r.isThrottled() || r.status == http.StatusConflict }
+		switch {
+		case loser.isSuccess():
+			t.flaw = flawTwoWinners
+			return nil
+		case winner.isSuccess():
+			t.etag = winner.etag()
+			decided++
+		case isRetryable(winner):
+			t.isThrottled, undecidedErr = true, winner.err()
+		case isRetryable(loser):
+			t.isThrottled, undecidedErr = true, loser.err()
+		case !winner.isRejection():
+			return winner.err()
+		case !loser.isRejection():
+			return loser.err()
+		default:
+			return errRejected
+		}
+	}
+	return nil
+}
+
+// collide sends two writes conditional on the current ETag. It releases their bodies together once both have sent their
+// headers, so that a handshake cannot separate them.
+func (t *conformanceTest) collide(ctx context.Context) (first, second response, err error) {
+	var writes, headers sync.WaitGroup
+	headers.Add(2)
+	send := func() (response, error) {
+		headerSent := sync.OnceFunc(headers.Done)
+		defer headerSent() // A write that fails early must not block the other.
+
+		req := t.newWrite(t.etag)
+		req.beforeBody = func() error {
+			headerSent()
+			headers.Wait()
+			return nil
+		}
+		return t.client.do(ctx, req)
+	}
+
+	t.pace(ctx)
+	var firstErr, secondErr error
+	writes.Go(func() { first, firstErr = send() })
+	writes.Go(func() { second, secondErr = send() })
+	writes.Wait()
+	return first, second, cmp.Or(firstErr, secondErr)
 }
 
 // remove deletes the object if the test wrote it. It is best effort, because delete permission is optional.

@@ -80,6 +80,61 @@ func TestConformance_DetectsFlaws(t *testing.T) {
 	})
 }
 
+// The store checks a precondition after the body, and commits a moment later without checking again.
+func TestConformance_DetectsSimultaneousWinners(t *testing.T) {
+	const gap = 5 * time.Millisecond
+	for name, speed := range map[string]struct{ delay, dial time.Duration }{
+		"fast": {}, "slow": {delay: time.Second}, "slow handshake": {dial: 1500 * time.Millisecond},
+	} {
+		run(t, name, func(t *testing.T, f *fixture) {
+			f.dialDelay = speed.dial
+			f.store.SetFaults(fakebucket.Faults{Delay: speed.delay})
+			f.requireFlaw(tlsURL, "")
+			f.store.SetFaults(fakebucket.Faults{Delay: speed.delay, CommitGap: gap})
+			f.requireFlaw(tlsURL, bothSucceed)
+		})
+	}
+	run(t, "unquoted", func(t *testing.T, f *fixture) {
+		f.store.SetFaults(fakebucket.Faults{UnquotedETags: true, CommitGap: gap})
+		f.requireFlaw(plainURL, bothSucceed)
+	})
+	run(t, "only in a late round", func(t *testing.T, f *fixture) {
+		f.interceptWrite(20, func(w http.ResponseWriter, r *http.Request) {
+			f.store.SetFaults(fakebucket.Faults{CommitGap: gap})
+			f.store.ServeHTTP(w, r)
+		})
+		f.requireFlaw(plainURL, bothSucceed)
+	})
+}
+
+// The sixth and seventh writes are the first simultaneous ones.
+func TestConformance_RepeatsRoundWithoutWinner(t *testing.T) {
+	for status, code := range map[int]string{409: "ConditionalRequestConflict", 503: "SlowDown"} {
+		run(t, code, func(t *testing.T, f *fixture) {
+			rejectUntil := func(last int32) {
+				var writes atomic.Int32
+				f.handler = func(w http.ResponseWriter, r *http.Request) {
+					if r.Method == http.MethodPut {
+						if n := writes.Add(1); n >= 6 && n <= last {
+							reject(w, status, code, "")
+							return
+						}
+					}
+					f.store.ServeHTTP(w, r)
+				}
+			}
+
+			rejectUntil(7)
+			f.requireFlaw(plainURL, "")
+			rejectUntil(1000)
+			f.requireInconclusive(code)
+			rejectUntil(7)
+			f.store.SetFaults(fakebucket.Faults{CommitGap: time.Millisecond})
+			f.requireFlaw(plainURL, bothSucceed)
+		})
+	}
+}
+
 func TestConformance_AcceptsSerializedWriters(t *testing.T) {
 	for _, status := range []int{0, 409, 429} { // With 0, the second writer waits.
 		run(t, fmt.Sprint(status), func(t *testing.T, f *fixture) {
@@ -120,7 +175,7 @@ func TestConformance_AcceptsCloseAfterRejection(t *testing.T) {
 	})
 }
 
-// The conformance test makes five writes. Whichever is disrupted, a correct store is never reported as flawed, and a
+// The conformance test begins with five writes. Whichever is disrupted, a correct store is never reported as flawed, and a
 // flawed one never passes.
 func TestConformance_NeverMisjudgesDisruptedWrite(t *testing.T) {
 	for n := int32(1); n <= 5; n++ {

@@ -28,7 +28,7 @@ const (
 	plainURL = "http://store/votes/prefix/object"
 	tlsURL   = "https://store/votes/prefix/object"
 	// testTimeout is the timeout that a monitor applies to a conformance test.
-	testTimeout = 8 * time.Second
+	testTimeout = 10 * time.Second
 )
 
 // fixture is a client and a fake object store under synctest. The store listens on ports 80 and 443.

@@ -25,7 +25,7 @@ const (
 
 	// BucketTestTimeout bounds a conformance test. An admin request must be able to complete a test within
 	// [httpx.ForwardTimeout].
-	BucketTestTimeout = 8 * time.Second
+	BucketTestTimeout = 10 * time.Second
 	// testInterval is the time between conformance tests of a store that has passed.
 	testInterval = 24 * time.Hour
 	// probeInterval is the longest a monitor goes without writing to a store that has passed. It is slightly longer
@@ -242,21 +242,33 @@ func (m *Membership) runBucketTests(ctx context.Context) {
 			dueC = nil
 			continue
 		}
-		flaw, err := m.testStore(ctx, w.Address)
-		if ctx.Err() != nil {
-			return
+		flaw, err := m.testWitness(ctx, w)
+		if ctx.Err() != nil || w.lifetime.Err() != nil {
+			continue
 		}
 		before := w.status()
 		w.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.SetConformance(flaw, err) })
-		w.testPassed.Store(flaw == "" && err == nil)
+		w.testPassed.Store(w.status().ConformanceError == "")
 		m.witnessUpdated(w, before)
-		if w.testPassed.Load() {
+		switch {
+		case w.testPassed.Load():
 			dueC, probeC, delay = time.After(testInterval), time.After(probeInterval), minTestDelay
-		} else {
+		case flaw == "" && err == nil: // After a flaw, the store must pass several times.
+			dueC = time.After(minTestDelay)
+		default:
 			dueC, delay = time.After(delay), min(2*delay, maxTestDelay)
 		}
 		_ = wake.Sleep(ctx, minTestDelay) // Persistent write failures must not cause back-to-back tests.
 	}
+}
+
+// testWitness tests the bucket of w, but stops if w is removed, because the bucket is then no longer ours.
+func (m *Membership) testWitness(ctx context.Context, w *witnessState) (flaw string, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(w.lifetime, cancel)
+	defer stop()
+	return m.testStore(ctx, w.Address)
 }
 
 // testStore runs the conformance test against the bucket at address, using this monitor's test object.
@@ -483,6 +495,7 @@ func (m *Membership) setWitnessFault(out *wire.MonitorStatus, id string) {
 	out.WitnessFault = problem.Text(err)
 	out.WitnessPending = status.IsPending(id) && !isBucketFaulty
 	out.LogBehindWitness = errors.Is(err, protocol.ErrLogBehindWitness)
+	out.BucketUnsafe = status.Unsafe && err != nil
 }
 
 // witnessStatusOf returns the given monitor's status for w, as far as this monitor knows it.
@@ -541,6 +554,7 @@ func (m *Membership) WitnessStatus() (wire.MonitorStatus, bool) {
 	if local.Acquired { // The holder's own status shows no fault, but it holds the witness only for the current term.
 		local.Acquired = false
 		status.WitnessFault = problem.Text(local.CheckCanRunWithoutPeer(m.Name, m.Store.id()))
+		status.BucketUnsafe = local.Unsafe
 	}
 	return status, true
 }

@@ -30,6 +30,9 @@ type witnessState struct {
 	changed wake.Signal // signaled after each step result
 	// testPassed is set if the last conformance test passed. It is false before the first test.
 	testPassed atomic.Bool
+	// lifetime is done once the witness has left the Raft configuration.
+	lifetime    context.Context
+	endLifetime context.CancelFunc
 
 	mu    sync.Mutex // guards voter; never held across a request or a log write
 	voter *witness.Voter
@@ -54,6 +57,9 @@ func (s *Store) witness() *witnessState {
 	if (s.lastWitness == nil && member.ID == "") || (s.lastWitness != nil && s.lastWitness.Member == member) {
 		return s.lastWitness
 	}
+	if s.lastWitness != nil {
+		s.lastWitness.endLifetime()
+	}
 
 	// The witness was added, removed or replaced.
 	conf := s.raft.ReloadableConfig()
@@ -61,6 +67,7 @@ func (s *Store) witness() *witnessState {
 	conf.ElectionTimeout = electionTimeout
 	if member.ID != "" {
 		s.lastWitness = &witnessState{Member: member, store: s, voter: witness.NewVoter(s.id())}
+		s.lastWitness.lifetime, s.lastWitness.endLifetime = context.WithCancel(context.Background())
 		conf.ElectionTimeout = witness.Timeout
 	}
 	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.

@@ -234,6 +234,7 @@ func TestWitness_RequiresConformingStore(t *testing.T) {
 		f.requireCommits(m1, 0)
 		require.Zero(t, f.bucket.writeCount())
 		require.Equal(t, "bucket test did not pass on monitor m1 (not atomic)", witnessFaults(m2)[0])
+		require.True(t, m2.Statuses("")[0].BucketUnsafe)
 		f.bucket.locked(func() { f.bucket.flaw = "" })
 		time.Sleep(maxTestDelay)
 		require.Equal(t, []string{"", ""}, witnessFaults(m2))

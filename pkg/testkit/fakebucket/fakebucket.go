@@ -38,6 +38,8 @@ type Faults struct {
 
 	IgnoreConditions bool // every write succeeds
 	CheckBeforeBody  bool // a write's precondition is checked only before its body is read
+	// CommitGap, if nonzero, is the time between the only check of a write's precondition, after its body, and its commit.
+	CommitGap time.Duration
 
 	IgnoreIfNoneMatch bool // a create-if-absent write also overwrites an existing object
 	UnquotedETags     bool // If-Match matches only an ETag without its quotes, as in some versions of Ceph
@@ -111,7 +113,14 @@ func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if isWrite {
 		s.sleep(faults.WriteDelay)
 	}
-	resp := s.apply(r, body, faults.IgnoreConditions || (faults.CheckBeforeBody && preconditionMet))
+	skipPrecondition := faults.IgnoreConditions || (faults.CheckBeforeBody && preconditionMet)
+	if isWrite && faults.CommitGap > 0 {
+		s.mu.Lock()
+		skipPrecondition = skipPrecondition || s.preconditionHolds(r)
+		s.mu.Unlock()
+		s.sleep(faults.CommitGap)
+	}
+	resp := s.apply(r, body, skipPrecondition)
 	s.sleep(faults.Delay / 2)
 	if isWrite && faults.DropWriteResponses {
 		s.neverRespond(r)
