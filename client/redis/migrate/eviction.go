@@ -70,7 +70,7 @@ func (c *copier) findEvictions(ctx context.Context) error {
 				fmt.Sprintf("database %d (keys that were evicted, or added to the source since: %d)", database, count))
 
 			// Verification mistook the evicted keys for changes in the source.
-			c.result.Warnings = slices.DeleteFunc(c.result.Warnings, func(f Finding) bool { return f.Code == SourceWritten })
+			c.result.Skipped = slices.DeleteFunc(c.result.Skipped, func(f Finding) bool { return f.Code == SourceWritten })
 		}
 	}
 	return nil

@@ -96,7 +96,7 @@ func TestCopyGroups_AreVerified(t *testing.T) {
 			}
 		})
 
-		require.Equal(t, map[migrate.Code]int{migrate.SourceWritten: 1}, counts(result.Warnings), change)
+		require.Equal(t, map[migrate.Code]int{migrate.SourceWritten: 1}, counts(result.Skipped), change)
 		requireSameGroups(t, source, target, "s")
 	}
 }

@@ -27,8 +27,8 @@ func (c *copyCommand) Spec() framework.Spec {
 		Long: `
 
 Stop the clients of both first. It copies all databases with their TTLs, or one
-if both URLs end in /N, and fails if it skipped anything. Keys that only the
-target has are kept. Rerun an interrupted copy with --replace.
+if both URLs end in /N, and fails if it skipped anything or the source changed.
+Keys that only the target has are kept. Rerun a failed copy with --replace.
 ` + redisURLHelp,
 
 		MinArgs:     2,
