@@ -17,16 +17,17 @@ import (
 	"understudy.example/pkg/sys/proxyunit"
 )
 
-// composeTimeout limits each run of Compose, which waits forever if one of the project's files is a pipe.
+// composeTimeout limits each run of Docker, including Compose, which waits forever if one of the project's files is a pipe.
 const composeTimeout = time.Minute
 
-// RunCompose runs docker compose in the working directory, with this process's environment, for up to a minute.
-func RunCompose(ctx context.Context, args ...string) (stdout, stderr string, err error) {
+// RunDocker runs docker in the working directory, with this process's environment, for up to a minute.
+func RunDocker(ctx context.Context, stdin string, args ...string) (stdout, stderr string, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, composeTimeout, fmt.Errorf("no result after %v", composeTimeout))
 	defer cancel()
 
 	var out, messages strings.Builder
-	cmd := exec.CommandContext(ctx, "docker", append([]string{"compose"}, args...)...)
+	cmd := exec.CommandContext(ctx, "docker", args...)
+	cmd.Stdin = strings.NewReader(stdin)
 	cmd.Stdout = &out
 	cmd.Stderr = &messages
 
@@ -42,6 +43,7 @@ func RunCompose(ctx context.Context, args ...string) (stdout, stderr string, err
 // composeProject is what the checks need of a project, after Compose has resolved its files and variables. We never parse
 // those files, because only Compose knows which ones it reads and how it merges them.
 type composeProject struct {
+	Name     string
 	Services map[string]composeService
 	warnings string
 }
@@ -56,14 +58,14 @@ type composeService struct {
 }
 
 // load returns the project, which is certain to contain the Redis service.
-func (c *ComposeOptions) load(ctx context.Context) (composeProject, error) {
-	project, err := c.config(ctx)
+func (c *ComposeOptions) load(ctx context.Context, flags []string) (composeProject, error) {
+	project, err := c.config(ctx, "", flags)
 	if _, ok := project.Services[c.Service]; ok || err != nil {
 		return project, err
 	}
 
 	// Naming a service activates its profiles. Activating all could fail on services that were never configured.
-	named, err := c.config(ctx, c.Service)
+	named, err := c.config(ctx, "", flags, c.Service)
 	if _, ok := named.Services[c.Service]; !ok {
 		return project, errors.Join(fmt.Errorf("the project has no active service %q: give --compose the Redis service among %v",
 			c.Service, slices.Sorted(maps.Keys(project.Services))), err)
@@ -73,8 +75,11 @@ func (c *ComposeOptions) load(ctx context.Context) (composeProject, error) {
 }
 
 // config runs docker compose config. Its output contains the project's secrets, so no error may quote it.
-func (c *ComposeOptions) config(ctx context.Context, services ...string) (composeProject, error) {
-	stdout, stderr, err := c.Run(ctx, append([]string{"config", "--format", "json"}, services...)...)
+func (c *ComposeOptions) config(
+	ctx context.Context, stdin string, flags []string, services ...string,
+) (composeProject, error) {
+	args := slices.Concat([]string{"compose"}, flags, []string{"config", "--format", "json"}, services)
+	stdout, stderr, err := c.Run(ctx, stdin, args...)
 	if err != nil {
 		return composeProject{}, fmt.Errorf("docker compose config failed (%w): %s", err, stderr)
 	}

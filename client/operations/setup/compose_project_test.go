@@ -1,6 +1,8 @@
 package setup
 
 import (
+	"cmp"
+	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
@@ -28,10 +30,14 @@ func newRealComposeHost(t *testing.T, files map[string]string) *proxyHost {
 	for name, text := range files {
 		h.write("/srv/"+name, text)
 	}
-	h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", NoPassword: true, Run: RunCompose}
+	h.options.Compose = &ComposeOptions{Dir: "/srv", Service: "cache", NoPassword: true, Run: RunDocker}
 
-	// This stands in for Docker's CLI, and hides the host's variables.
-	h.write("/bin/docker", "#!/bin/sh\nshift; exec env -i PATH=\"$PATH\" HOME=\"$PWD\" docker-compose \"$@\"\n")
+	// This stands in for Docker's CLI, lists the containers in the file ps, and hides the host's variables.
+	h.write("/srv/ps", files["ps"])
+	h.write("/bin/docker", `#!/bin/sh
+[ "$1" = compose ] || exec cat ps
+shift; exec env -i PATH="$PATH" HOME="$PWD" docker-compose "$@"
+`)
 	require.NoError(t, os.Chmod(h.root+"/bin/docker", 0o700))
 	t.Setenv("PATH", h.root+"/bin:"+os.Getenv("PATH"))
 	t.Chdir(h.root + "/srv")
@@ -46,7 +52,6 @@ func TestRealCompose_JudgesResolvedProject(t *testing.T) {
 		"plain":            {main: plainProject},
 		"included":         {main: "include: [other.yaml]", other: plainProject},
 		"inactive profile": {main: "services: {web: {image: php}, cache: {image: redis, profiles: [store]}}"},
-		"skipped override": {main: plainProject, env: "COMPOSE_FILE=compose.yaml", warning: "Append :compose.override.yaml"},
 
 		"password":             {main: withCommand("--requirepass ${P:-x}"), warning: "--requirepass"},
 		"empty password":       {main: withCommand(`[--requirepass, "${P:-}", --save, "1"]`)},
@@ -75,6 +80,62 @@ func TestRealCompose_JudgesResolvedProject(t *testing.T) {
 	}
 }
 
+func TestRealCompose_AppendsToLastFile(t *testing.T) {
+	container := func(project, dir, files string) string {
+		return fmt.Sprintf(`{"Project": %q, "Dir": %q, "Files": %q}`+"\n", project, dir, files)
+	}
+	const override, settings = "compose.override.yaml", "services: {web: {environment: {SITE: any}}}"
+	live := container("srv", "/srv", "/srv/compose.yaml,/srv/live.yaml")
+	plain := container("srv", "/srv", "/srv/compose.yaml")
+	staging := container("staging", "/srv", "/srv/compose.yaml,/srv/test.yaml")
+
+	for name, c := range map[string]struct {
+		main, env, ps, override string
+		want, failure           string // want lists the files that get the relay
+	}{
+		"default":           {ps: plain, want: override},
+		"with override":     {ps: container("srv", "/srv", "/srv/compose.yaml,/srv/"+override), override: settings, want: override},
+		"override skipped":  {ps: plain, override: settings, want: "compose.yaml"},
+		"variable":          {env: "LAST=live\nexport COMPOSE_FILE=\"compose.yaml:${LAST}.yaml\"", want: "live.yaml"},
+		"only main listed":  {env: "COMPOSE_FILE=compose.yaml", ps: plain, want: "compose.yaml"},
+		"separator":         {env: "COMPOSE_PATH_SEPARATOR=,\nCOMPOSE_FILE=compose.yaml,live.yaml", want: "live.yaml"},
+		"label":             {ps: live, want: "live.yaml"},
+		"no default file":   {main: "base.yaml", ps: container("shop", "/srv", "/srv/base.yaml,/srv/live.yaml"), want: "live.yaml"},
+		"through a link":    {ps: strings.ReplaceAll(live, "/srv", "/current"), want: "live.yaml"},
+		"both differ":       {env: "COMPOSE_FILE=compose.yaml:test.yaml", ps: live, want: "live.yaml test.yaml"},
+		"another directory": {ps: strings.ReplaceAll(live, "/srv", "/bin"), want: override},
+		"beside staging":    {ps: staging + live, want: "live.yaml"},
+		"only staging runs": {env: "COMPOSE_FILE=compose.yaml:live.yaml", ps: staging, want: "live.yaml"},
+		"unknown project":   {ps: staging, failure: "set COMPOSE_PROJECT_NAME"},
+		"missing file":      {ps: container("srv", "/srv", "/srv/compose.yaml,-"), failure: "does not exist"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newRealComposeHost(t, map[string]string{
+				cmp.Or(c.main, "compose.yaml"): plainProject, "live.yaml": settings, "test.yaml": settings, ".env": c.env, "ps": c.ps,
+			})
+			require.NoError(t, os.Symlink("srv", h.root+"/current"))
+			if c.override != "" {
+				h.write("/srv/"+override, c.override)
+			}
+
+			if c.failure != "" {
+				h.fails(c.failure)
+			} else {
+				h.installs(composeURL)
+				h.installs(composeURL)
+			}
+
+			var got []string
+			for _, file := range []string{override, "base.yaml", "compose.yaml", "live.yaml", "test.yaml"} {
+				for range relayServices(h.read("/srv/"+file), proxyunit.RelayRoot+"shop") {
+					got = append(got, file)
+				}
+			}
+			require.Equal(t, c.want, strings.Join(got, " "))
+		})
+	}
+}
+
 // Two services switch, and then go back as the guide says.
 func TestRealCompose_GuideRestoresOverride(t *testing.T) {
 	guide, err := os.ReadFile("../../../docs/compose.md")
@@ -96,7 +157,7 @@ func TestRealCompose_GuideRestoresOverride(t *testing.T) {
 			h.write(override, withRelay(h.read(override), "queue", proxyunit.RelayRoot+"jobs"))
 			h.installs(composeURL)
 
-			project, err := h.options.Compose.load(t.Context())
+			project, err := h.options.Compose.load(t.Context(), nil)
 			require.NoError(t, err)
 			require.True(t, project.Services["cache"].relaysTo(proxyunit.RelayRoot+"shop"))
 			require.True(t, project.Services["queue"].relaysTo(proxyunit.RelayRoot+"jobs"))

@@ -58,7 +58,7 @@ type proxySession struct {
 	addresses []string          // the planned sockets, or nil to keep the current ones
 
 	access    accessPlan // zero without Name
-	override  string     // the Compose override to edit, if any
+	relayless []fileList // the ways of starting the Compose project that lack the relay
 	isFailing bool       // the running proxy cannot read its map
 }
 
@@ -118,7 +118,7 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 	if err := p.saveURL(redisURL); err != nil {
 		return "", err
 	}
-	if err := p.writeOverride(ctx); err != nil {
+	if err := p.writeRelayDocuments(ctx); err != nil {
 		return "", err
 	}
 	return redisURL, p.forgetRelay()

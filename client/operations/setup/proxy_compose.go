@@ -5,7 +5,6 @@ import (
 	"context"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/proxyunit"
@@ -21,20 +20,20 @@ type ComposeOptions struct {
 
 	// HasFileVariables is true if COMPOSE_FILE or COMPOSE_ENV_FILES is set.
 	HasFileVariables bool
-	// Run runs docker compose in Dir, as [RunCompose] does in the working directory.
-	Run func(ctx context.Context, args ...string) (stdout, stderr string, err error)
+	// Run runs docker in Dir, as [RunDocker] does in the working directory.
+	Run func(ctx context.Context, stdin string, args ...string) (stdout, stderr string, err error)
 }
 
 func (p *proxySession) projectHas(name string) bool {
 	return exists(p.machine.Root(), filepath.Join(p.Compose.Dir, name))
 }
 
-// planCompose checks the project, and chooses the override unless the service already runs this instance's relay.
+// planCompose checks the project, and chooses the files that need the relay.
 func (p *proxySession) planCompose(ctx context.Context) error {
 	if p.Compose == nil {
 		return nil
 	}
-	if _, stderr, err := p.Compose.Run(ctx, "version"); err != nil {
+	if _, stderr, err := p.Compose.Run(ctx, "", "compose", "version"); err != nil {
 		return reject("--compose needs Docker Compose 2.26 or later: install it, and check it with docker compose version\n%s",
 			cmp.Or(stderr, err.Error()))
 	}
@@ -46,43 +45,69 @@ func (p *proxySession) planCompose(ctx context.Context) error {
 		return err
 	}
 
-	project, err := p.Compose.load(ctx)
+	lists, err := p.findFileLists(ctx, p.defaultFileLists(override, text))
 	if err != nil {
-		return reject("%v\nRun this command in the project's directory, "+
-			"with COMPOSE_FILE and COMPOSE_ENV_FILES in place of any -f and --env-file", err)
+		return err
+	}
+	if len(lists) == 0 {
+		lists = []fileList{{last: override, isDefault: true}}
+	}
+
+	for _, list := range lists {
+		if err := p.planFileList(ctx, list, text); err != nil {
+			return err
+		}
+	}
+	return p.checkRelaySocket(ctx)
+}
+
+func rejectProject(err error) error {
+	return reject("%v\nRun this command in the project's directory, "+
+		"with COMPOSE_FILE and COMPOSE_ENV_FILES in place of any -f and --env-file", err)
+}
+
+// planFileList checks one way of starting the project, and notes it unless it already runs this instance's relay.
+func (p *proxySession) planFileList(ctx context.Context, list fileList, overrideText string) error {
+	if slices.ContainsFunc(p.relayless, func(other fileList) bool { return other.last == list.last }) {
+		return nil
+	}
+	text, err := readOptional(p.machine.Root(), list.last)
+	if err != nil {
+		return err
+	}
+
+	project, err := p.Compose.load(ctx, list.flags)
+	if err != nil {
+		return rejectProject(err)
 	}
 	if project.warnings != "" {
 		p.printf("%s", project.warnings)
 	}
 
-	if err := p.checkProject(project, text); err != nil {
-		return err
+	// Compose also searches the parent directories, but then ignores an override in this one.
+	if list.isDefault && !slices.ContainsFunc(composeFiles, p.projectHas) {
+		return reject("%s is a subdirectory of the project: run this command where its Compose file is", p.Compose.Dir)
 	}
-	if err := p.checkRelaySocket(ctx); err != nil {
+	if err := p.checkProject(project, overrideText+"\n"+text); err != nil {
 		return err
 	}
 
 	if redis := project.Services[p.Compose.Service]; !redis.relaysTo(p.instance.RelayDir()) {
 		p.warnOfChanges(redis)
-		p.override = override
+		p.relayless = append(p.relayless, list)
 	}
 	return nil
 }
 
-// checkProject verifies that the service can safely become a relay.
-func (p *proxySession) checkProject(project composeProject, overrideText string) error {
-	// Compose also searches the parent directories, but then ignores an override in this one.
-	if !slices.ContainsFunc(composeFiles, p.projectHas) && !p.mayListFiles() {
-		return reject("%s is a subdirectory of the project: run this command where its Compose file is", p.Compose.Dir)
-	}
-
+// checkProject verifies that the service can safely become a relay. text has the files that may contain our documents.
+func (p *proxySession) checkProject(project composeProject, text string) error {
 	if mode := project.Services[p.Compose.Service].NetworkMode; mode != "" && mode != "bridge" {
 		return reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
 			"omit --compose, and give the application REDIS_URL", p.Compose.Service, mode)
 	}
 
 	// The project lacks the relays of inactive profiles, and those of an override that it skips.
-	users := relayServices(overrideText, p.instance.RelayDir())
+	users := relayServices(text, p.instance.RelayDir())
 	for name, service := range project.Services {
 		if service.relayDir() == p.instance.RelayDir() {
 			users = append(users, name)
@@ -95,12 +120,6 @@ func (p *proxySession) checkProject(project composeProject, overrideText string)
 		}
 	}
 	return nil
-}
-
-// mayListFiles reports whether COMPOSE_FILE may be set, in the environment or in a file.
-func (p *proxySession) mayListFiles() bool {
-	env, err := readOptional(p.machine.Root(), filepath.Join(p.Compose.Dir, ".env"))
-	return p.Compose.HasFileVariables || err != nil || strings.Contains(env, "COMPOSE_FILE")
 }
 
 // warnOfChanges reports what the service's clients would notice.
@@ -155,37 +174,32 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, needsRestar
 	return socketAdded, needsRestart, err
 }
 
-// writeOverride adds the relay to the override. It leaves the containers alone, so that the old Redis can still be copied.
-func (p *proxySession) writeOverride(ctx context.Context) error {
-	if p.override == "" {
+// writeRelayDocuments adds the relay to the project's files. It leaves the containers alone, so that the old Redis can
+// still be copied.
+func (p *proxySession) writeRelayDocuments(ctx context.Context) error {
+	if len(p.relayless) == 0 {
 		return nil
 	}
 
-	var hasSettings bool
-	err := p.changes.editFile(p.override, func(text string) string {
-		hasSettings = hasOwnLines(text)
-		return withRelay(text, p.Compose.Service, p.instance.RelayDir())
-	})
-	if err != nil {
-		return err
-	}
-
-	project, err := p.Compose.load(ctx)
-	if err != nil {
-		return reject("the project does not load with the relay in %s. %v", p.override, err)
-	}
-
-	if project.Services[p.Compose.Service].relaysTo(p.instance.RelayDir()) {
-		p.printf("the relay is in %s. Wherever you use -f or COMPOSE_FILE, list that file last", p.override)
-	} else {
-		p.printf("warning: Compose skips or overrides the relay in %[1]s, so the old Redis would keep running. "+
-			"Append :%[2]s to COMPOSE_FILE, and add -f %[2]s after your last -f. "+
-			"If you also run Compose without either, which reads the same file, see /usr/share/understudy/docs/compose.md",
-			p.override, filepath.Base(p.override))
-		if hasSettings {
-			p.printf("warning: listing that file also applies its other settings. If they are not for this machine, " +
-				"move the lines from BEGIN to END to a new file, and list that instead")
+	addRelay := func(text string) string { return withRelay(text, p.Compose.Service, p.instance.RelayDir()) }
+	for _, list := range p.relayless {
+		if err := p.changes.editFile(list.last, addRelay); err != nil {
+			return err
 		}
+
+		project, err := p.Compose.load(ctx, list.flags)
+		if err != nil {
+			return reject("the project does not load with the relay in %s. %v", list.last, err)
+		}
+		if !project.Services[p.Compose.Service].relaysTo(p.instance.RelayDir()) {
+			return reject("Compose skips or overrides the relay in %s, so the old Redis would keep running: "+
+				"remove any settings of service %s below the BEGIN line, or set COMPOSE_FILE to the project's files",
+				list.last, p.Compose.Service)
+		}
+	}
+
+	for _, list := range p.relayless {
+		p.printf("the relay is in %s. Wherever you use -f or COMPOSE_FILE, list that file last", list.last)
 	}
 	p.printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
 		"Keep the cluster's backups instead, as in /usr/share/understudy/docs/backup-restore.md")

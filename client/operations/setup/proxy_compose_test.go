@@ -31,18 +31,30 @@ func newComposeHost(t *testing.T) *proxyHost {
 	return h
 }
 
-// fakeCompose prints the main file, which must be JSON, and skips the override.
-func (h *proxyHost) fakeCompose(context.Context, ...string) (stdout, stderr string, err error) {
+// fakeCompose prints the main file, which must be JSON, unless the override has a relay. It knows no containers.
+func (h *proxyHost) fakeCompose(_ context.Context, _ string, args ...string) (stdout, stderr string, err error) {
+	if args[0] == "ps" {
+		return "", "", nil
+	}
+	for _, name := range overrideFiles {
+		if text, _ := readOptional(h.root, "/srv/"+name); relayDocument.MatchString(text) {
+			return fmt.Sprintf(`{"services": {"web": {}, "cache": {"entrypoint": ["--relay"], "command": [%q], "volumes": [{"source": %q}]}}}`,
+				proxyunit.RelaySocketName, proxyunit.RelayRoot+"shop"), "", nil
+		}
+	}
 	return h.read(mainFile), "", nil
 }
 
 // failCompose makes Compose fail after the given number of runs.
 func (h *proxyHost) failCompose(after int) {
-	h.options.Compose.Run = func(ctx context.Context, _ ...string) (string, string, error) {
-		if after--; after < 0 {
+	h.options.Compose.Run = func(ctx context.Context, stdin string, args ...string) (string, string, error) {
+		if args[0] == "compose" {
+			after--
+		}
+		if after < 0 {
 			return "hunter2", "its own message", errors.New("exit status 1")
 		}
-		return h.fakeCompose(ctx)
+		return h.fakeCompose(ctx, stdin, args...)
 	}
 }
 
@@ -82,6 +94,9 @@ func TestInstallCompose_LeavesNothingOnFailure(t *testing.T) {
 		"needs Docker Compose":         func(h *proxyHost) { h.failCompose(0) },
 		"its own message":              func(h *proxyHost) { h.failCompose(1) },
 		"does not load with the relay": func(h *proxyHost) { h.failCompose(2) },
+		"skips or overrides the relay": func(h *proxyHost) {
+			h.options.Compose.Run = func(context.Context, string, ...string) (string, string, error) { return h.read(mainFile), "", nil }
+		},
 		"is a subdirectory": func(h *proxyHost) {
 			h.options.Compose.Dir = "/srv/app"
 			h.write("/srv/app/.env", "A=1")
@@ -129,21 +144,6 @@ func TestInstallCompose_OnlyAppendsToOverride(t *testing.T) {
 
 		h.options.Compose.Service = "web"
 		h.fails("give each Redis service its own name")
-	}
-}
-
-// A production host lists its files, and so skips the override that the project keeps for development.
-func TestInstallCompose_WarnsOfSkippedSettings(t *testing.T) {
-	for own, wantWarning := range map[string]bool{
-		"": false,
-		withRelay("", "queue", proxyunit.RelayRoot+"jobs"): false,
-		"services: {web: {environment: [DEBUG=1]}}":        true,
-	} {
-		h := newComposeHost(t)
-		h.write(composeOverride, own)
-		h.installs(composeURL)
-
-		require.Equal(t, wantWarning, strings.Contains(h.out.String(), "also applies its other settings"), own)
 	}
 }
 
