@@ -13,7 +13,8 @@ import (
 func TestCheckSetting_AcceptsDocumentedVariables(t *testing.T) {
 	template, err := os.ReadFile("../../deploy/package/backup.env")
 	require.NoError(t, err)
-	entries := envfile.Usable(regexp.MustCompile(`(?m)^#(\w+=)`).ReplaceAllString(string(template), "export $1"), CheckSetting)
+	text := regexp.MustCompile(`(?m)^#(\w+=)`).ReplaceAllString(string(template), "export $1")
+	entries := envfile.Usable(text, envfile.Check{Entry: CheckSetting})
 	require.NotEmpty(t, entries)
 	for _, e := range entries {
 		require.NoError(t, e.Fault, "line %d", e.Line)

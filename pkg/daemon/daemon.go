@@ -44,7 +44,7 @@ func (o Options) common() Options { return o }
 func Main[O Settings](args []string, stderr io.Writer, name string,
 	options func(args []string, stderr *spool.Writer) (O, error), run func(context.Context, O) error,
 ) int {
-	checkSetting := settingCheck(options)
+	checkSetting := settingCheck(options, serviceAccount)
 	if envfile.IsPrepare(args) {
 		return envfile.Main(args, checkSetting, stderr)
 	}

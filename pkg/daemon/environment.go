@@ -1,16 +1,13 @@
 package daemon
 
 import (
-	"io"
 	"os"
 	"regexp"
 	"strings"
 
 	"github.com/spf13/pflag"
 
-	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/flags"
-	"understudy.example/pkg/sys/spool"
 )
 
 // variableFor returns the environment variable that sets the named flag.
@@ -60,25 +57,6 @@ func readEnvironment(fs *pflag.FlagSet, environ []string) (ignored map[string]st
 		delete(ignored, variableFor("monitor"))
 	}
 	return ignored, nil
-}
-
-// settingCheck returns the check for one line of a daemon's settings file. options is as for [Main].
-func settingCheck[O Settings](options func([]string, *spool.Writer) (O, error)) envfile.Check {
-	return func(e envfile.Entry) error {
-		suffix, isOurs := strings.CutPrefix(e.Name, EnvPrefix+"_")
-		if !isOurs || e.Value == "" || !e.IsCertain || suffix == "MONITOR" || foreignVariable.MatchString(e.Name+"="+e.Value) {
-			return nil
-		}
-
-		discard := spool.New(io.Discard)
-		defer discard.Close()
-		name := strings.ToLower(strings.ReplaceAll(suffix, "_", "-"))
-		o, err := options([]string{"--" + name + "=" + e.Value}, discard)
-		if err != nil {
-			return err
-		}
-		return checkFile(o.common().flags.Lookup(name))
-	}
 }
 
 // describeUnknown explains that variable corresponds to no flag, and suggests one that does.

@@ -61,12 +61,12 @@ func (n *packagedNode) afterChecks(count time.Duration) *wire.RestartFault {
 // commonOptions is a daemon without flags of its own.
 type commonOptions struct{ Options }
 
-func (commonOptions) Validate() error { return nil }
+func (o commonOptions) Validate() error { return o.Options.Validate("node") }
 
 var checkCommonSetting = settingCheck(func(args []string, out *spool.Writer) (o commonOptions, err error) {
 	_, err = o.Parse(Command{Kind: "node"}, args, out)
 	return o, err
-})
+}, "nobody")
 
 func parseCommonFlags(args []string) (*pflag.FlagSet, error) {
 	out := spool.New(io.Discard)

@@ -27,7 +27,7 @@ type Entry struct {
 	// Start and End are the byte offsets of the entry's lines in the text, including the last line break.
 	Start, End int
 
-	written string // the value with its quotes and escapes
+	written string // the value with its quotes, escapes and trailing whitespace, which may be escaped
 }
 
 var (
@@ -90,8 +90,8 @@ func firstEntry(text string) (_ Entry, length int) {
 		return Entry{Fault: errors.New("expected NAME=value")}, min(len(line)+1, len(text))
 	}
 
-	e := Entry{Name: match[2], IsExported: match[1] != "", written: strings.TrimSpace(match[3])}
-	switch inShell := shellValue.FindStringSubmatch(e.written); {
+	e := Entry{Name: match[2], IsExported: match[1] != "", written: match[3]}
+	switch inShell := shellValue.FindStringSubmatch(strings.TrimSpace(e.written)); {
 	case !utf8.ValidString(e.written):
 		e = Entry{Fault: textfile.ErrNotUTF8}
 	case strings.Contains(e.written, "\x00"):
@@ -106,7 +106,7 @@ func firstEntry(text string) (_ Entry, length int) {
 		e.Fault = errors.New("the comment is part of the value: move it to a line of its own, or quote the value")
 	}
 
-	e.IsCertain = plainValue.MatchString(e.written)
+	e.IsCertain = plainValue.MatchString(strings.TrimSpace(e.written))
 	e.Value = strings.TrimSpace(strings.ReplaceAll(e.written, "\\\n", ""))
 	if n := len(e.Value); n >= 2 && e.Value[0] == e.Value[n-1] && (e.Value[0] == '"' || e.Value[0] == '\'') {
 		e.Value = e.Value[1 : n-1]

@@ -54,12 +54,12 @@ func prepare(t *testing.T, root systemd.Root, text string) (translation string, 
 	require.NoError(t, os.WriteFile(root.Path(file), []byte(text), 0o600))
 
 	var log strings.Builder
-	require.NoError(t, Prepare(root, file, func(e Entry) error {
+	require.NoError(t, Prepare(root, file, Check{Entry: func(e Entry) error {
 		if e.Value == "invalid" {
 			return errors.New("try another value")
 		}
 		return nil
-	}, &log))
+	}}, &log))
 	require.NotContains(t, log.String(), "hunter2")
 
 	data, err := os.ReadFile(root.Path(runDir + file))
@@ -85,6 +85,7 @@ func TestPrepare_TranslatesUsableLines(t *testing.T) {
 		"A=\"a # b\"\nhttps_proxy=p\n":     "A=\"a # b\"\nhttps_proxy=p\n",
 		"\ufeffA=1\r\n; old\r\nB=2\rC=3\r": "A=1\nB=2\nC=3\n",
 		"# Schl\xfcssel\\\nA=1\n":          "A=1\n",
+		"A=a\\\n\nB=b\\ \nC=1\n":           "A=a\\\n\nB=b\\ \nC=1\n",
 		utf16:                              "A=ö\n",
 	} {
 		got, lines := prepare(t, systemd.Root(t.TempDir()), text)
@@ -150,7 +151,7 @@ func TestPrepare_ForgetsDeletedFile(t *testing.T) {
 	require.NoError(t, os.Remove(root.Path(file)))
 	require.Nil(t, FirstReport(root))
 
-	require.NoError(t, Prepare(root, file, nil, io.Discard))
+	require.NoError(t, Prepare(root, file, Check{}, io.Discard))
 	data, err := os.ReadFile(root.Path(runDir + file))
 	require.NoError(t, err)
 	require.Empty(t, data)

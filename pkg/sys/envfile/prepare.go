@@ -41,8 +41,13 @@ type Report struct {
 	Lines []int
 }
 
-// A Check returns an error if a unit cannot use an assignment. The error goes to the unit's log.
-type Check func(e Entry) error
+// Check decides which assignments a unit can use. Its errors go to the unit's log.
+type Check struct {
+	// Entry returns an error if the unit cannot use an assignment, whatever the others are.
+	Entry func(Entry) error
+	// Together, if set, returns an error if the unit would not start with these variables, each of which has passed Entry.
+	Together func(map[string]Entry) error
+}
 
 // Prepare translates a settings file for systemd, which silently skips a line that begins with "export" or a byte order
 // mark, and a whole file that has UTF-16 or an invalid byte. A unit calls it as root before it starts, and then reads the
@@ -97,13 +102,40 @@ func Usable(text string, check Check) []Entry {
 		case upper != e.Name && upperCaseName.MatchString(upper):
 			entries[i].Fault = fmt.Errorf("the name must be in upper case: %s", upper)
 		default:
-			entries[i].Fault = check(e)
+			entries[i].Fault = check.Entry(e)
 		}
 		if entries[i].Fault != nil && e.IsExported {
 			entries[i].Name = ""
 		}
 	}
+
+	if check.Together != nil {
+		dropConflicts(entries, check.Together)
+	}
 	return entries
+}
+
+// dropConflicts drops the exported entries that would stop a unit which starts without any.
+func dropConflicts(entries []Entry, together func(map[string]Entry) error) {
+	checkFirst := func(count int) error { // with the exported ones among that many entries
+		variables := map[string]Entry{}
+		for i, e := range entries {
+			if e.Fault == nil && (i < count || !e.IsExported) {
+				variables[e.Name] = e
+			}
+		}
+		return together(variables)
+	}
+	if checkFirst(0) != nil {
+		return
+	}
+
+	// Some settings are valid only in pairs, so the whole rest is tried before each entry.
+	for i := 0; i < len(entries) && checkFirst(len(entries)) != nil; i++ {
+		if err := checkFirst(i + 1); err != nil {
+			entries[i].Name, entries[i].Fault = "", err
+		}
+	}
 }
 
 // makePublicDirs creates dir under [runDir] so that anyone can list it, whatever the unit's umask is.
