@@ -27,6 +27,9 @@ func Commit(ctx context.Context, c *understudy.Client, t kv.Txn, idempotencyKey 
 	if err != nil {
 		return nil, err
 	}
+	if err := sweep(ctx, c, assertions); err != nil {
+		return nil, fmt.Errorf("delete unused pages: %w", err)
+	}
 
 	var checks []kv.Op
 	for i, a := range assertions {
@@ -75,13 +78,49 @@ func (a assertion) check(ctx context.Context, c *understudy.Client) error {
 		return err
 	case a.isOwner && !isMissing && string(live.Value) != a.value:
 		return problem.Errorf(problem.PreconditionFailed, "the pages of the Redis collection %s now belong to %s, "+
-			"so nothing was changed: delete that key with a Redis client or rename it back, "+
+			"so nothing was changed: delete that key or rename it back, "+
 			"or use understudy backup restore and --key", kv.Quote(a.value), kv.Quote(string(live.Value)))
 	case !a.isOwner && string(live.Value) != a.value:
 		return problem.Errorf(problem.PreconditionFailed, "the value for %s is only the root of a Redis collection, "+
 			"whose pages belong to another key, map or version, so nothing was changed: %s", kv.Quote(a.key), copyAdvice)
 	}
 	return nil
+}
+
+// sweep deletes the owner records that violate assertions, and their pages, if the keys that they name no longer have
+// their roots. Proxies do the same, but only some time after such a key is deleted. It cannot wait for the transaction to
+// fail, because that outcome is final for its idempotency key.
+func sweep(ctx context.Context, c *understudy.Client, assertions []assertion) error {
+	owners := slices.DeleteFunc(slices.Clone(assertions), func(a assertion) bool { return !a.isOwner })
+	if len(owners) == 0 {
+		return nil
+	}
+
+	var reads, deletions []kv.Op
+	for _, a := range owners {
+		reads = append(reads, kv.Op{Kind: kv.OpRange, Key: a.key})
+	}
+	res, err := c.Txn(ctx, kv.Txn{Then: reads})
+	if err != nil {
+		return err
+	}
+
+	for i, a := range owners {
+		live := res.Op(i).Entries
+		if len(live) == 0 || live[0].Value == a.value {
+			continue
+		}
+
+		scope, _ := parseOwnerRecord(a.key)
+		isUnchanged := kv.Cond{Key: a.key, Target: kv.TargetValue, Operator: kv.Equal, Value: live[0].Value}
+		deletion := kv.Op{Kind: kv.OpTxn, Txn: &kv.Txn{If: []kv.Cond{isUnchanged}, Then: scope.DeleteOps()}}
+		unlessOwned := &kv.Txn{If: scope.IsOwnedBy(live[0].Value), Else: []kv.Op{deletion}}
+		deletions = append(deletions, kv.Op{Kind: kv.OpTxn, Txn: unlessOwned})
+	}
+	if len(deletions) > 0 {
+		_, err = c.Txn(ctx, kv.Txn{Then: deletions})
+	}
+	return err
 }
 
 // rootAssertions returns what must hold for the puts among ops to leave every collection whole, in a deterministic order.
@@ -92,7 +131,7 @@ func rootAssertions(ops []kv.Op) (assertions []assertion, _ error) {
 	for _, key := range slices.Sorted(maps.Keys(puts)) {
 		value := puts[key]
 		if redisformat.IsInternal(key) {
-			if isOwnerRecord(key) {
+			if _, ok := parseOwnerRecord(key); ok {
 				assertions = append(assertions, assertion{key: key, value: value, isOwner: true})
 			}
 			continue
@@ -125,13 +164,13 @@ func addPuts(puts map[string]string, ops []kv.Op) {
 	}
 }
 
-func isOwnerRecord(key string) bool {
+func parseOwnerRecord(key string) (_ collection.Scope, ok bool) {
 	for database := range redisformat.NumDatabases {
-		if _, ok := collection.ParseOwnerKey(redisformat.DatabaseFolder(database), key); ok {
-			return true
+		if scope, ok := collection.ParseOwnerKey(redisformat.DatabaseFolder(database), key); ok {
+			return scope, true
 		}
 	}
-	return false
+	return collection.Scope{}, false
 }
 
 // isRootOfOtherKey reports whether value is a root except for its checksum, which covers the key. Redis clients would get
