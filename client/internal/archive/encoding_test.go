@@ -20,6 +20,9 @@ import (
 	"filippo.io/age"
 	"github.com/minio/minio-go/v7"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/unicode"
 
 	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/kv"
@@ -70,15 +73,27 @@ func randomText(size int) string {
 func TestReadKeys_RejectsFileWithoutQuotingIt(t *testing.T) {
 	key := newKey(t).String()
 	for want, path := range map[string]string{
-		"contains no key":       tempFile(t, "# public key: age1\n"),
-		"line 2 of":             tempFile(t, key+"\n"+key[:len(key)-1]),
-		"is not a key":          tempFile(t, "key="+key),
-		"name is a private key": key,
-		"no such file":          filepath.Join(t.TempDir(), "missing"),
+		"contains no key":        tempFile(t, "# public key: age1\n"),
+		"line 2 of":              tempFile(t, key+"\n"+key[:len(key)-1]),
+		"is not a key":           tempFile(t, "key="+key),
+		"name is a private key":  key,
+		"save the file as UTF-8": tempFile(t, strings.Join(strings.Split(key, ""), "\x00")),
+		"no such file":           filepath.Join(t.TempDir(), "missing"),
 	} {
 		_, err := ReadKeys(path)
 		require.ErrorContains(t, err, want)
 		require.NotContains(t, err.Error(), key[20:40])
+	}
+}
+
+func TestReadKeys_AcceptsFileFromWindows(t *testing.T) {
+	key := newKey(t)
+	for _, saveAs := range []encoding.Encoding{unicode.UTF8BOM, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), charmap.Windows1252} {
+		file, err := saveAs.NewEncoder().String("# Schlüssel\r\n" + key.String() + "\r\n")
+		require.NoError(t, err)
+		keys, err := ReadKeys(tempFile(t, file))
+		require.NoError(t, err, saveAs)
+		require.Equal(t, keysOf(t, key), keys)
 	}
 }
 

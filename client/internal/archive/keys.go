@@ -8,6 +8,7 @@ import (
 	"filippo.io/age"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/textfile"
 )
 
 // Keys holds the keys of a file in the format of age (https://age-encryption.org/v1). The first one encrypts, and any
@@ -27,10 +28,13 @@ func ReadKeys(path string) (Keys, error) {
 	if strings.Contains(strings.ToUpper(path), "AGE-SECRET-KEY-") {
 		return Keys{}, errors.New("the key file's name is a private key: put the key in a file, and specify its path")
 	}
-	text, err := safepath.ReadFile(path)
+	data, err := safepath.ReadFile(path)
 	if err != nil {
 		return Keys{}, fmt.Errorf("read the key file: %w", err)
 	}
+
+	// An invalid byte in a comment must not end the backups.
+	text, encodingErr := textfile.Decode(data)
 
 	var keys Keys
 	for i, line := range strings.Split(string(text), "\n") {
@@ -38,8 +42,12 @@ func ReadKeys(path string) (Keys, error) {
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
-		if !keys.add(line) {
-			return Keys{}, fmt.Errorf("line %d of %s is not a key: create the file with age-keygen, without a passphrase", i+1, path)
+		switch {
+		case keys.add(line):
+		case encodingErr != nil:
+			return Keys{}, fmt.Errorf("%s, %w", path, encodingErr)
+		default:
+			return Keys{}, fmt.Errorf("line %d of %s is not a key: use the file as age-keygen wrote it, without a passphrase", i+1, path)
 		}
 	}
 	if !keys.isSet() {

@@ -11,6 +11,8 @@ import (
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/redis/migrate"
+	"understudy.example/pkg/sys/envfile"
+	"understudy.example/pkg/sys/textfile"
 )
 
 // redisTimeout is the default limit of each round trip to a Redis server. It outlasts a failover.
@@ -59,14 +61,7 @@ func (o *redisOperand) readEnvFile() error {
 		return err
 	}
 
-	// As in a shell, the last assignment wins.
-	var url string
-	for line := range strings.Lines(string(data)) {
-		line = strings.TrimPrefix(strings.TrimSpace(line), "export ")
-		if value, found := strings.CutPrefix(line, "REDIS_URL="); found {
-			url = strings.Trim(value, `"'`)
-		}
-	}
+	url := envfile.Variables(envfile.Parse(envfile.Text(data)))["REDIS_URL"].Value
 	if url == "" {
 		return fmt.Errorf("%s has no line REDIS_URL=URL", o.envFile)
 	}
@@ -108,6 +103,10 @@ func (o *redisOperand) resolve(ctx context.Context, s framework.Session) (migrat
 	data, err := framework.ReadInput(ctx, f, maxPasswordBytes)
 	if err != nil {
 		return o.endpoint, err
+	}
+
+	if text, err := textfile.Decode(data); err == nil { // Otherwise it is binary, which Redis allows.
+		data = text
 	}
 
 	password := strings.TrimRight(string(data), "\r\n")
