@@ -25,7 +25,7 @@ func sampleGroup(s *store) Group {
 	return g
 }
 
-// The bytes follow docs/reference/redis-format.md, and must never change.
+// The bytes follow DESIGN.md, and must never change.
 func TestGroup_MatchesGoldenRoot(t *testing.T) {
 	const id = "\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02"
 	golden := seal(testKey, []byte("\xffUSR\x01\x23\x45\x67\x89\xab\xcd\xef\x03\x05\x00\x00\x00\x00"+

@@ -81,7 +81,7 @@ func TestStreamCounters_AreTrueOrUnknown(t *testing.T) {
 	}
 }
 
-// The bytes follow docs/reference/redis-format.md, and must never change.
+// The bytes follow DESIGN.md, and must never change.
 func TestStreamCounters_MatchGoldenRoot(t *testing.T) {
 	golden := seal(testKey, []byte("\xffUSR\x01\x23\x45\x67\x89\xab\xcd\xef\x03\x05\x00\x00\x00\x00"+
 		"\x00\x04\x05"+ // the length and the last ID
