@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -70,14 +71,13 @@ func (r *rewriter) round(ctx context.Context) error {
 	}
 
 	// Rotate before trimming, because Trim keeps the active segment, and a restart can make a covered one active again.
+	// Trim even if that fails, because the disk may be full.
 	end := j.Last().Seq
+	var rotateErr error
 	if j.HasActiveRecords() {
-		var err error
-		if end, err = j.Rotate(); err != nil {
-			return err
-		}
+		end, rotateErr = j.Rotate()
 	}
-	if err := j.Trim(r.snapshots.retainFrom(r.coveredSeq + 1)); err != nil {
+	if err := errors.Join(rotateErr, j.Trim(r.snapshots.retainFrom(r.coveredSeq+1))); err != nil {
 		return err
 	}
 

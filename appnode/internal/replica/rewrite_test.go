@@ -114,6 +114,33 @@ func TestRewrite_ResumesAfterFailedSnapshot(t *testing.T) {
 	})
 }
 
+// A quiet map does not notice that the disk is full, and only deleting its segments can make room for a new one.
+func TestRewrite_TrimsWithoutSpaceForSegment(t *testing.T) {
+	const interval = 10 * time.Second
+	withRewrites(t, interval, func(t *testing.T, f *fixture, a, _ *member) {
+		f.eventually("the first round ends", func() bool { return a.journal.SnapshotSeq() > 0 })
+		a.write("later", "v")
+		a.disk.FailAlways("journal prepare", syscall.ENOSPC)
+
+		time.Sleep(interval)
+		require.False(t, storesDeletedValue(a, "/"))
+	})
+}
+
+// Writes must not fail until the next round for the sake of segments that the previous one made obsolete.
+func TestRewrite_YieldsToFullDisk(t *testing.T) {
+	const interval = time.Minute
+	withRewrites(t, interval, func(t *testing.T, f *fixture, a, _ *member) {
+		time.Sleep(interval / 2)
+		covered := a.journal.SnapshotSeq()
+		require.NotZero(t, covered)
+
+		fillDisk(f, a)
+		time.Sleep(2 * snapshotCheckInterval)
+		require.Greater(t, a.journal.First(), covered)
+	})
+}
+
 // The standby loses power at each disk operation of two rounds in turn.
 func TestRewrite_SurvivesPowerLoss(t *testing.T) {
 	const interval = 2 * time.Second
