@@ -78,3 +78,14 @@ func TestCopy_DeductsTransferFromTTL(t *testing.T) {
 		require.Equal(t, "PEXPIRE k 50000", conn.sent[len(conn.sent)-1])
 	})
 }
+
+// A snapshot that began before the clients stopped leaves their last writes in the counter.
+func TestFindLateWrites_IgnoresCounterAfterSnapshot(t *testing.T) {
+	const changes, savedAt = "rdb_changes_since_last_save", "rdb_last_save_time"
+	source, _ := scriptedProxy(map[string]any{"INFO all": "role:master"})
+	source.info = map[string]string{changes: "100", savedAt: "1"}
+
+	c := copier{source: source}
+	require.NoError(t, c.findLateWrites(t.Context(), map[string]string{changes: "30", savedAt: "2"}))
+	require.Empty(t, c.result.Skipped)
+}
