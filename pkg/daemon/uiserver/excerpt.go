@@ -11,6 +11,15 @@ import (
 // length, so that the list and the open key agree.
 const sampleBytes = 1 << 10
 
+// Excerpt is a possibly truncated text.
+type Excerpt struct {
+	Size      int64  `json:"size"` // full size in bytes
+	Text      string `json:"text"`
+	Binary    bool   `json:"binary,omitempty"`    // the original is not UTF-8, so Text is hex unless Escaped is set
+	Escaped   bool   `json:"escaped,omitempty"`   // Text has \xNN for unprintable bytes
+	Truncated bool   `json:"truncated,omitempty"` // Text is truncated
+}
+
 // newExcerpt returns up to limit bytes of value, or hexLimit bytes if it is shown as hex. The text is copied so that it does
 // not pin a large value in memory.
 func newExcerpt(value string, limit, hexLimit int) Excerpt {
