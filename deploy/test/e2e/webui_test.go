@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
 )
 
@@ -261,7 +263,8 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	b := openTab(t, f.MonitorURL())
 	b.await("#health", "Cluster is healthy")
 	f.kill("m1")
-	b.await("#lost", "is not responding")
+	b.await("#lost", "The monitor m1 is down")
+	require.Contains(t, b.text("#lost"), "systemctl start understudy-monitor")
 	b.await("#health-badge", "Status unknown")
 	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
 	node := openTab(t, f.URL("app1"))
@@ -269,6 +272,8 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	node.await("#boxes .monitor", "unreachable")
 	node.openView("Nodes")
 	node.await(primarySelector, "app1")
+	node.openView("Events")
+	node.await("#history", "no monitor responds")
 	node.openView("Overview")
 	f.start("m1")
 	for _, b := range []*browserTab{b, node} {
@@ -277,6 +282,28 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	}
 	node.openView("Events")
 	node.await("#history", "app1 is the first primary")
+	node.requireLocalDates()
+
+	f.kill("app1")
+	node.await("#lost", "The node app1 is down")
+	b.await("#health", "app1 is down")
+	f.kill("m1")
+	b.await("#lost", "The monitor m1 is down")
+	require.Equal(t, "Open the web UI at: app2", b.text("#lost-links"))
+}
+
+// requireLocalDates checks the time of an event in a time zone whose date differs from UTC's.
+func (b *browserTab) requireLocalDates() {
+	b.t.Helper()
+	_, err := chromedp.Call(b.ctx, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Pacific/Auckland"})
+	require.NoError(b.t, err)
+
+	require.Equal(b.t, "2026-01-01 09:30:00", resolve[string](b, `import("./page/history.js").then(({ EventLog }) => {
+		const log = new EventLog();
+		log.add({ id: 1e9, kind: "map-created", message: "created a map", at: "2025-12-31T20:30:00Z" });
+		log.render();
+		return document.querySelector("#history time").textContent;
+	})`))
 }
 
 // With encryption, users log in and see only the data and actions that they are authorized for. The integration tests

@@ -28,17 +28,20 @@ export function subscribe(handlers) {
     urgent = false;
     startedAt = performance.now();
 
-    const status = await fetchJSON("/page/view", pollTimeout).catch((e) => {
+    const response = await request("/page/view", pollTimeout).catch((e) => {
       // One rejection is normal while the monitors elect a leader.
       if (++failures > 1 || !e.rejected) handlers.onError(e.message, e.rejected);
     });
     inFlight = false;
     schedule();
-    if (!status) return;
+    if (!response) return;
 
     if (failures) connect(); // An event stream has no timeout, and hangs if its server has lost power.
     failures = 0;
-    handlers.onStatus(status);
+
+    // A node relays the status that a monitor reports.
+    const { body: status, headers } = response;
+    handlers.onStatus({ ...status, viaNode: headers.get("Understudy-Node") });
   }
 
   function connect() {
@@ -86,14 +89,16 @@ export const apiURL = (path) => location.origin + location.pathname.replace(/\/$
 export const isDirect = location.pathname === "/";
 
 // fetchJSON reads JSON. A failure carries the server's message and code; rejected means that nothing was changed.
-export async function fetchJSON(path, timeout, options) {
+export const fetchJSON = async (path, timeout, options) => (await request(path, timeout, options)).body;
+
+async function request(path, timeout, options) {
   const response = await fetch(apiURL(path), { cache: "no-store", signal: AbortSignal.timeout(timeout), ...options });
   const body = await response.json().catch((e) => {
     if (response.ok && e.name !== "SyntaxError") throw e; // the body was truncated, not empty
     return {};
   });
 
-  if (response.ok) return body;
+  if (response.ok) return { body, headers: response.headers };
   throw Object.assign(new Error(body.detail ?? `unexpected HTTP status ${response.status}`), {
     rejected: !["outcome_unknown", "lease_not_found"].includes(body.code),
     code: body.code,

@@ -1,6 +1,6 @@
-import { el, renderList } from "./dom.js";
+import { el, renderList, setText } from "./dom.js";
 import { describeWait } from "./failover.js";
-import { formatTime } from "./time.js";
+import { formatDateTime } from "./time.js";
 
 const maxEvents = 200;
 const groupWindow = 2000; // ms: a failed node may be the primary of several maps
@@ -30,7 +30,9 @@ export class EventLog {
     this.#events = [];
   }
 
-  renderWaits(changes) {
+  update({ nodes, monitors, changes = [] }) {
+    setText(document.getElementById("history-empty"), explainNoEvents(nodes, monitors));
+
     if (JSON.stringify(changes) === JSON.stringify(this.#changes)) return;
     this.#changes = changes;
     this.render();
@@ -49,6 +51,13 @@ export class EventLog {
       node: g.events[0].timeline_ms ? changeItem(g) : eventItem(g),
     }));
   }
+}
+
+// A status lists no processes for a user who may not read all maps.
+function explainNoEvents(nodes, monitors) {
+  if (nodes.length === 0 && monitors.length === 0) return "Events are visible only to users who may read all maps.";
+  if (!monitors.some((m) => m.reachable)) return "The events are unknown, because no monitor responds.";
+  return "No events to show.";
 }
 
 // groupEvents merges equal events that affected several maps at about the same time.
@@ -150,12 +159,4 @@ function eventItem({ events: [e], maps }) {
   return el("li", {}, timestamp(e), where + e.message);
 }
 
-function timestamp(e) {
-  const at = new Date(e.at);
-  const today = at.toDateString() === new Date().toDateString();
-  return el(
-    "time",
-    { datetime: e.at },
-    today ? formatTime(e.at) : `${at.toISOString().slice(0, 10)} ${formatTime(e.at)}`,
-  );
-}
+const timestamp = (e) => el("time", { datetime: e.at }, formatDateTime(e.at));

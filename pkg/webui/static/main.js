@@ -1,16 +1,18 @@
 import { renderApplications } from "./applications.js";
 import { renderCapacity } from "./capacity.js";
-import { el, setAttribute, setText } from "./dom.js";
+import { setAttribute, setText } from "./dom.js";
 import { renderLastFailover } from "./failover.js";
-import { isDirect, subscribe } from "./feed.js";
+import { subscribe } from "./feed.js";
 import { renderFindings } from "./findings.js";
 import { EventLog } from "./history.js";
 import { KeyBrowser } from "./key-browser.js";
 import { MapTable } from "./maps.js";
 import { Meter } from "./meter.js";
 import { renderNodes } from "./nodes.js";
+import { hideOutage, renderOutage } from "./outage.js";
 import { renderRequests } from "./requests.js";
 import { startRouter } from "./router.js";
+import { formatTime } from "./time.js";
 import { renderTopology } from "./topology.js";
 
 const byId = (id) => document.getElementById(id);
@@ -38,8 +40,7 @@ startRouter(() => {
 function onStatus(latest) {
   status = latest;
   updatedAt = new Date();
-  byId("lost").hidden = true;
-  document.body.classList.remove("lost");
+  hideOutage();
   meter.update(status, performance.now());
 
   setAttribute(byId("state"), "data-health", status.health);
@@ -54,7 +55,7 @@ function onStatus(latest) {
   renderFindings(status);
   renderLastFailover(status);
   renderRequests(status, meter.total);
-  eventLog.renderWaits(status.changes ?? []);
+  eventLog.update(status);
   renderApplications(status, meter);
   maps.render(status, meter);
   keyBrowser.render(status);
@@ -83,29 +84,14 @@ function onEvent(name, e) {
   }
 }
 
-// onError marks the status as stale, and links to the web UI of the other processes.
+// onError marks the status as stale.
 function onError(reason, rejected) {
-  setText(
-    byId("lost-text"),
-    rejected ? `${location.host} cannot report the cluster status: ${reason}.` : `${location.host} is not responding.`,
-  );
+  renderOutage(status, rejected && reason);
   renderBadge("old", "Status unknown");
 
   if (updatedAt) {
     setAttribute(byId("state"), "data-health", "old");
-    setText(byId("health"), `Last known status, as of ${updatedAt.toLocaleTimeString("en-GB")}`);
+    setText(byId("health"), `Last known status, as of ${formatTime(updatedAt)}`);
     document.title = "(?) Understudy";
   }
-
-  const others = [...(status?.monitors ?? []), ...(status?.nodes ?? [])].filter(
-    (p) => isDirect && p.address !== location.host,
-  );
-  const links = others.flatMap((p) => [
-    " ",
-    el("a", { href: `${location.protocol}//${p.address}/${location.hash}` }, p.name),
-  ]);
-  byId("lost-links").replaceChildren(...(links.length ? ["Open the web UI at:", ...links] : []));
-
-  byId("lost").hidden = false;
-  document.body.classList.add("lost");
 }
