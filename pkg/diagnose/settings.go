@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -47,6 +46,6 @@ func settingsFinding(s Subject, host string, u wire.UnusableSettings) Finding {
 		Summary:  u.File + " on " + host + " has unusable settings in " + strings.Join(lines, ", "),
 		Impact:   unit + " runs without them, or with a value that was not meant",
 		NextStep: "Correct the file as the unit's log advises, and restart " + unit,
-		Command:  "journalctl -u " + flags.ShellQuote(unit) + " -g 'unusable setting'",
+		Command:  "journalctl -u " + unit + " -g 'unusable setting'",
 	}
 }

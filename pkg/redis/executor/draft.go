@@ -37,8 +37,8 @@ func (i *Item) undoOverwrites(before *Item) {
 
 // endDraft makes the item's string immutable, so that the caller may keep it.
 //
-// A string with overwrites needs a copy, because a rollback would modify it. A script can use the string as a key, whose item
-// stays in the workspace after the rollback, and would then be taken for that of another key.
+// A string with overwrites needs a copy, because a rollback would modify it. A script can use the string as a key,
+// whose item stays in the workspace after the rollback, and would then be taken for that of another key.
 func (i *Item) endDraft() {
 	if i.isVolatile {
 		i.newValue.Text = strings.Clone(i.newValue.Text)
