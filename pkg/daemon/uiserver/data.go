@@ -180,7 +180,7 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	d.addUsage(ctx, id, q.Get("map"), data.Caches)
 
 	if keys["key"] != "" {
-		data.Open, err = reader.open(ctx, keys["key"], q.Get("known"))
+		data.Open, err = reader.open(ctx, keys["key"], q)
 	}
 	return data, err
 }

@@ -432,7 +432,7 @@ func TestData_RequiresMapPermission(t *testing.T) {
 		h := guard.Handler(NewDataReader(fakemap.New("app1"), resolveTestMap, guard.Users))
 		for name, want := range map[string]string{
 			"orders": fmt.Sprintf(`"can_write":%t`, permission == protocol.PermWrite), "default": "forbidden",
-			"none": "forbidden",
+			"none": "forbidden", "default&key=k&lookup=a": "forbidden", "default&" + windowParams(&Key{}, 0): "forbidden",
 		} {
 			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet,
 				"https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)

@@ -2,6 +2,7 @@ package uiserver
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -15,7 +16,7 @@ const sampleBytes = 1 << 10
 type Excerpt struct {
 	Size      int64  `json:"size"` // full size in bytes
 	Text      string `json:"text"`
-	Binary    bool   `json:"binary,omitempty"`    // the original is not UTF-8, so Text is hex unless Escaped is set
+	Binary    bool   `json:"binary,omitempty"`    // the original is not text, so Text is hex unless Escaped is set
 	Escaped   bool   `json:"escaped,omitempty"`   // Text has \xNN for unprintable bytes
 	Truncated bool   `json:"truncated,omitempty"` // Text is truncated
 }
@@ -23,7 +24,7 @@ type Excerpt struct {
 // newExcerpt returns up to limit bytes of value, or hexLimit bytes if it is shown as hex. The text is copied so that it does
 // not pin a large value in memory.
 func newExcerpt(value string, limit, hexLimit int) Excerpt {
-	e := Excerpt{Size: int64(len(value)), Binary: !utf8.ValidString(value)}
+	e := Excerpt{Size: int64(len(value)), Binary: isBinary(value)}
 	limit = min(limit, len(value))
 
 	switch {
@@ -42,6 +43,13 @@ func newExcerpt(value string, limit, hexLimit int) Excerpt {
 
 	e.Truncated = limit < len(value)
 	return e
+}
+
+// isBinary reports whether value is not text. Valid UTF-8 proves little, because a sparse bitmap usually is.
+func isBinary(value string) bool {
+	sample := value[:min(sampleBytes, len(value))]
+	isControl := func(r rune) bool { return unicode.IsControl(r) && !unicode.IsSpace(r) }
+	return !utf8.ValidString(value) || (strings.ContainsFunc(sample, isControl) && !isMostlyPrintable(sample))
 }
 
 // isMostlyPrintable reports whether printable characters make up more than half of value's bytes.
@@ -74,4 +82,27 @@ func escape(value string) string {
 		value = value[size:]
 	}
 	return text.String()
+}
+
+// unescape resolves escapes such as \xNN and \n, and removes enclosing double quotes. It returns a text with an invalid
+// escape unchanged.
+func unescape(text string) string {
+	if unquoted, err := strconv.Unquote(text); err == nil && text[0] == '"' {
+		return unquoted
+	}
+
+	var value []byte
+	for rest := text; rest != ""; {
+		r, isMultibyte, tail, err := strconv.UnquoteChar(rest, 0)
+		switch {
+		case err != nil:
+			return text
+		case isMultibyte:
+			value = utf8.AppendRune(value, r)
+		default:
+			value = append(value, byte(r))
+		}
+		rest = tail
+	}
+	return string(value)
 }

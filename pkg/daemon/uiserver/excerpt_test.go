@@ -28,3 +28,22 @@ func TestExcerpt_JudgesSampleOfFixedSize(t *testing.T) {
 	require.True(t, newExcerpt(value, 10, 10).Escaped)
 	require.False(t, newExcerpt("\xff"+value, maxValueBytes, 10).Escaped)
 }
+
+func TestExcerpt_ShowsBitmapAsHex(t *testing.T) {
+	for value, want := range map[string]string{
+		"\x00\x00\x01":      "00 00 01",
+		"@\x00":             "40 00",
+		"\n\n\t":            "\n\n\t",
+		"\x1b[1mbold\x1b[m": "\x1b[1mbold\x1b[m",
+	} {
+		require.Equal(t, want, newExcerpt(value, 100, 100).Text)
+	}
+}
+
+func TestUnescape_AcceptsDisplayedNames(t *testing.T) {
+	for text, want := range map[string]string{
+		`\xff"é'\n\\`: "\xff\"é'\n\\", `""`: "", `"a b"`: "a b", `'a'`: "'a'", `App\Job`: `App\Job`, `\u202e`: "\u202e",
+	} {
+		require.Equal(t, want, unescape(text))
+	}
+}

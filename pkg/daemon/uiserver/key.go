@@ -2,6 +2,7 @@ package uiserver
 
 import (
 	"context"
+	"net/url"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -29,11 +30,22 @@ type Key struct {
 	Compacted bool `json:"compacted,omitempty"`
 	// Preview replaces History if Collection is set.
 	Preview *Preview `json:"preview,omitempty"`
+	// ReadAt is the map's revision at the time of the read. It is compacted later than the key's own revision.
+	ReadAt kv.Revision `json:"read_at,omitempty"`
+	// Window replaces all other fields if the request asks for one.
+	Window *Window `json:"window,omitempty"`
 }
 
-// open returns a key's details, or the zero Key if it does not exist. cachedRev is the revision that the browser already
-// has.
-func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, error) {
+// open returns a key's details, or the zero Key if it does not exist. See webui.PathData for the parameters in q.
+func (r staleReader) open(ctx context.Context, key string, q url.Values) (*Key, error) {
+	if q.Has("offset") {
+		return r.openWindow(ctx, key, q)
+	}
+	selected, err := parseSelection(q)
+	if err != nil {
+		return nil, err
+	}
+
 	query := kv.RangeRequest{Map: r.id, Key: key, Consistency: kv.Stale, Uncounted: true, WithTTLs: true}
 	res, err := r.Range(ctx, &query)
 	if err != nil {
@@ -47,7 +59,8 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 	expiry := newExpiry(res, 0)
 	res.Close()
 
-	k := &Key{Value: newValue(e, maxValueBytes), Expiry: expiry, Unchanged: cachedRev == e.Mod.String(), Writes: e.Version}
+	k := &Key{Value: newValue(e, maxValueBytes), Expiry: expiry, Writes: e.Version, ReadAt: res.Revision}
+	k.Unchanged = q.Get("known") == e.Mod.String()
 	if k.HasLease {
 		k.TTL = 0 // Otherwise a RemainingMS that the primary did not report would be shown as 0.
 		r.addLeaseTime(ctx, k, e.Lease)
@@ -59,7 +72,7 @@ func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, err
 	case k.Collection == nil:
 		r.addHistory(ctx, k, e)
 	default:
-		if k.Preview, err = r.preview(ctx, e, res.Revision); err != nil {
+		if k.Preview, err = r.preview(ctx, e, res.Revision, selected); err != nil {
 			k.Preview = &Preview{Error: err.Error()}
 		}
 	}

@@ -2,6 +2,7 @@ package collection
 
 import (
 	"cmp"
+	"errors"
 	"math"
 	"slices"
 	"strconv"
@@ -21,11 +22,15 @@ const (
 	maxPreviewPages = 256
 )
 
-// Preview is a table of a collection's first elements.
+// Preview is a table of consecutive elements of a collection.
 type Preview struct {
 	Summary
 	Columns []string    // in lowercase
 	Rows    [][]Excerpt // one for each element
+	Ranks   []int       // of each row, for [Reader.ReadCell]
+
+	// Start and End are the positions before and after the rows. They are zero for the result of a lookup.
+	Start, End Cursor
 }
 
 // HasMore reports whether the collection has further elements.
@@ -65,56 +70,31 @@ var previewColumns = map[Type][]string{
 // Preview returns the first elements of a collection, shortened. Its reads are bounded, whatever the number and the size
 // of the elements.
 func (r *Reader) Preview() (*Preview, error) {
-	c := r.value.Collection
-	entries, err := r.firstEntries()
-	if err != nil {
-		return nil, err
+	s := r.newSearch()
+	elements := s.walk(0, +1)
+	if s.err != nil && !errors.Is(s.err, errPreviewLimit) {
+		return nil, s.err
 	}
+	return r.newPreview(elements), nil
+}
+
+// newPreview returns the table of elements, which it reorders.
+func (r *Reader) newPreview(elements []element) *Preview {
+	c := r.value.Collection
 
 	// The tree orders fields by a hash of their name, but people know them in the order of their creation.
 	if c.kind == TypeHash || c.kind == TypeSet {
-		slices.SortStableFunc(entries, func(a, b entry) int {
-			return cmp.Compare(decodeField(a).Sequence, decodeField(b).Sequence)
+		slices.SortStableFunc(elements, func(a, b element) int {
+			return cmp.Compare(decodeField(a.entry).Sequence, decodeField(b.entry).Sequence)
 		})
 	}
 
 	p := &Preview{Summary: *c.summarize(), Columns: previewColumns[c.kind]}
-	for rank, e := range entries {
-		p.Rows = append(p.Rows, previewRow(c.kind, rank, e))
+	for _, e := range elements {
+		p.Rows = append(p.Rows, previewRow(c.kind, e))
+		p.Ranks = append(p.Ranks, e.rank)
 	}
-	return p, nil
-}
-
-// firstEntries walks the main tree depth first, until it reaches a limit. Of an overflowing entry, it reads only the
-// first part.
-func (r *Reader) firstEntries() (entries []entry, _ error) {
-	c := r.value.Collection
-	wanted := min(c.Len(), maxPreviewRows)
-
-	// The counts in all links are verified, so the stack is not empty while entries are wanted.
-	stack := []*link{&c.main.root}
-	for len(entries) < wanted {
-		next := stack[len(stack)-1]
-		stack = stack[:len(stack)-1]
-
-		n := next.node
-		if n == nil {
-			if r.isAtLimit() {
-				return entries, nil
-			}
-			page, err := r.readPage(next.ref(c.id, 0))
-			if err != nil {
-				return nil, err
-			}
-			n = next.nodeOf(page)
-		}
-
-		entries = append(entries, n.entries...)
-		for i := range slices.Backward(n.children) {
-			stack = append(stack, &n.children[i])
-		}
-	}
-	return entries[:wanted], nil
+	return p
 }
 
 // isAtLimit reports whether a preview may read no further page.
@@ -122,25 +102,16 @@ func (r *Reader) isAtLimit() bool {
 	return r.bytesRead >= maxPreviewBytes || r.pagesRead >= maxPreviewPages
 }
 
-// previewRow returns an entry's cells for [previewColumns].
-func previewRow(kind Type, rank int, e entry) []Excerpt {
-	cell := func(text string) Excerpt { return newExcerpt(text, 0, maxCellBytes) }
-	unread := e.size() - entryOverhead - len(e.key) - len(e.value)
-
-	switch kind {
-	case TypeHash:
-		field := decodeField(e)
-		return []Excerpt{cell(field.Name), newExcerpt(field.Value, unread, maxCellBytes)}
-	case TypeSet:
-		return []Excerpt{cell(decodeField(e).Name)}
-	case TypeSortedSet:
-		member := decodeMember(e)
-		return []Excerpt{cell(scoreText(member.Score)), newExcerpt(member.Name, unread, maxCellBytes)}
-	case TypeStream:
-		return []Excerpt{cell(decodeStreamID(e.key).String()), streamFields(e.value, unread)}
-	case TypeList, TypeString:
+// previewRow returns an element's shortened cells.
+func previewRow(kind Type, e element) (row []Excerpt) {
+	for i, c := range e.cells(kind) {
+		if kind == TypeStream && i == streamFieldsColumn {
+			row = append(row, streamFields(c.text, c.unread, ' ', maxCellBytes))
+		} else {
+			row = append(row, newExcerpt(c.text, c.unread, maxCellBytes))
+		}
 	}
-	return []Excerpt{cell(strconv.Itoa(rank)), newExcerpt(e.value, unread, maxCellBytes)}
+	return row
 }
 
 // scoreText formats a score. Most are timestamps, which an exponent would obscure.
@@ -151,15 +122,16 @@ func scoreText(score float64) string {
 	return strconv.FormatFloat(score, 'g', -1, 64)
 }
 
-// streamFields formats the beginning of a stream entry's value as name=value pairs. The size is that of the stored value.
-func streamFields(value string, unread int) Excerpt {
+// streamFields formats the beginning of a stream entry's value as up to limit bytes of name=value pairs. The size
+// is that of the stored value.
+func streamFields(value string, unread int, separator byte, limit int) Excerpt {
 	var line strings.Builder
 	rest := value
-	for i := 0; rest != "" && line.Len() <= maxCellBytes; i++ {
+	for i := 0; rest != "" && line.Len() <= limit; i++ {
 		if i%2 == 1 {
 			line.WriteByte('=')
 		} else if i > 0 {
-			line.WriteByte(' ')
+			line.WriteByte(separator)
 		}
 
 		// The text may continue in a page that was not read.
@@ -170,10 +142,10 @@ func streamFields(value string, unread int) Excerpt {
 		rest = rest[len(text):]
 
 		// The margin makes a shortened text exceed the cell, so that it is reported as truncated.
-		line.WriteString(quoteIfNeeded(newExcerpt(text, 0, maxCellBytes+utf8.UTFMax).Text))
+		line.WriteString(quoteIfNeeded(newExcerpt(text, 0, limit+utf8.UTFMax).Text))
 	}
 
-	fields := newExcerpt(line.String(), unread, maxCellBytes)
+	fields := newExcerpt(line.String(), unread, limit)
 	fields.Size = len(value) + unread
 	return fields
 }

@@ -176,6 +176,11 @@ func FuzzReader(f *testing.F) {
 		if err == nil {
 			_, _, err = r.Groups()
 		}
+		if err == nil && !r.IsString() {
+			_, _ = r.PreviewAt(Cursor{prefix: "k", skip: 1}, true)
+			_, _ = r.Lookup("1")
+		}
+		_, _, _ = r.ReadCell(0, 1, 1, 2*partBytes)
 		if err != nil {
 			require.ErrorIs(t, err, ErrCorrupt)
 		}

@@ -181,7 +181,7 @@ export class KeyBrowser {
     const controller = new AbortController();
     this.#controller = controller;
     const signal = AbortSignal.any([controller.signal, AbortSignal.timeout(timeout)]);
-    const path = dataPath({ ...this.#query, known: this.#panel.revision });
+    const path = dataPath({ ...this.#query, ...this.#panel.query });
 
     const startedAt = performance.now();
     const slowTimer = setTimeout(() => this.#showError(this.#outage() ?? "No response yet."), maxPollInterval);

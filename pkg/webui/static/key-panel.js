@@ -1,9 +1,20 @@
 import { el, setText } from "./dom.js";
 import { deleteKey, editKey } from "./edit.js";
+import { ElementPager } from "./element-pager.js";
 import { apiURL } from "./feed.js";
 import { indentJSON } from "./json.js";
-import { clientName, describeLength, renderElements, renderGroups } from "./redis.js";
-import { escapeControls, formatBytes, formatDuration, keyPath, pluralize, preview } from "./values.js";
+import { clientName, describeLength, renderGroups } from "./redis.js";
+import { ValueViewer } from "./value-viewer.js";
+import {
+  escapeControls,
+  escapeLines,
+  formatBytes,
+  formatDuration,
+  getCommand,
+  keyPath,
+  pluralize,
+  preview,
+} from "./values.js";
 
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
@@ -20,17 +31,28 @@ export class KeyPanel {
   #map;
   #name = "";
   #shown; // the last state in which the key existed
+  #readAt; // the latest revision of the map at which the key had that state
   #exists = false;
+  #isCurrent = false; // the server need not send the value again, unless it changes
+  #pager;
+  #viewer = new ValueViewer();
 
   constructor(onChange, onClose) {
+    const onSelect = () => {
+      this.#isCurrent = false;
+      onChange();
+    };
+    this.#pager = new ElementPager(onSelect, (cell) => this.#expand(cell));
+
+    part("expand").addEventListener("click", () => this.#expand({ cell: this.#shown.preview?.string ?? this.#shown }));
     part("change").addEventListener("click", () => editKey(this.#map, this.#name, this.#shown, onChange));
     part("delete").addEventListener("click", () => deleteKey(this.#map, this.#name, this.#shown, onChange));
     part("close").addEventListener("click", onClose);
   }
 
-  // revision is the revision of the displayed value, so that the server can omit it. A failed preview is read again.
-  get revision() {
-    return this.#exists && !this.#shown.preview?.error ? this.#shown.revision : "";
+  // query is the parameters that select what to read of the key. known lets the server omit what is already displayed.
+  get query() {
+    return { ...this.#pager.selection, known: this.#isCurrent ? this.#shown.revision : "" };
   }
 
   open(map, name) {
@@ -40,6 +62,9 @@ export class KeyPanel {
     this.#name = name;
     this.#shown = undefined;
     this.#exists = false;
+    this.#isCurrent = false;
+    this.#pager.reset();
+    this.#viewer.close();
 
     panel.hidden = name === "";
     part("body").hidden = part("writes").hidden = true;
@@ -55,48 +80,78 @@ export class KeyPanel {
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
     part("writes").hidden = !canWrite || !this.#exists;
+    part("tools").disabled = !this.#exists;
     part("change").hidden = Boolean(key.collection);
     setText(part("time"), describeTTL(key));
 
+    // A read cannot tell whether the key has expired, was evicted or was deleted.
     if (!this.#exists) {
+      this.#isCurrent = false;
       setText(
         part("facts"),
         this.#shown
-          ? `This key was deleted. This was its value at revision ${this.#shown.revision}.`
-          : "There is no such key.",
+          ? `This key no longer exists. This was its value at revision ${this.#shown.revision}.`
+          : "This key no longer exists, or never did.",
       );
       return;
     }
 
+    this.#readAt = key.read_at ?? key.revision;
     if (key.unchanged) return;
 
     this.#shown = key;
+    this.#isCurrent = !key.preview?.error;
     part("body").hidden = false;
     part("value").hidden = Boolean(key.preview) && !key.preview.string;
     part("history").hidden = Boolean(key.preview);
     setText(part("error"), key.preview?.error ? `Cannot show this key: ${key.preview.error}.` : "");
     renderGroups(part("groups"), key.preview ?? {});
-    renderElements(part("elements"), key.preview ?? {});
+    this.#pager.render(key);
+    this.#renderCommand(key.preview ? key.preview.string : key);
 
     if (key.preview) this.#renderPreview(key);
     else this.#renderValue(key);
   }
 
+  // expand opens a string, or a cell of a collection, in the viewer.
+  #expand({ cell, rank = 0, column = 0 }) {
+    const { revision, collection } = this.#shown;
+    const name = this.#name;
+
+    // The prefix keeps the list of keys short, which every response includes.
+    const query = {
+      map: this.#map,
+      db: 0,
+      prefix: name,
+      key: name,
+      known: revision,
+      read_at: this.#readAt,
+      rank,
+      column,
+    };
+    const format = cell.binary && !cell.escaped ? "hex" : "text";
+
+    // The fields of a stream's entry arrive as text.
+    this.#viewer.open(part("name").textContent, query, collection?.type === "stream" ? undefined : format);
+  }
+
+  // renderCommand offers the ways to see all of a string. value is undefined for a collection.
+  #renderCommand(value) {
+    part("expand").hidden = !value?.size;
+    setText(part("expand"), value?.truncated ? "Show all" : "Inspect");
+    part("hint").hidden = !value?.truncated;
+    setText(part("command"), getCommand(this.#map, this.#name));
+  }
+
   // renderPreview describes a Redis collection or large string. It offers no download, which would be only the root.
-  #renderPreview({ revision, size, collection, preview: { rows = [], string, error, more_groups: hasMoreGroups } }) {
+  #renderPreview({ revision, size, collection, preview: { string, more_groups: hasMoreGroups } }) {
     const length = describeLength(collection);
     const facts = length ? [`Redis ${collection.type}`, length, formatBytes(size)] : [];
     setText(part("facts"), [`Revision ${revision}`, ...facts].join(" · "));
 
-    let note = "";
-    if (string) {
-      setText(part("value"), `${string.text}…`);
-      note = 'The preview is truncated. "understudy get" prints the whole value.';
-    } else if (!error && rows.length < collection.length) {
-      note = `Showing the first ${rows.length} of ${length}.`;
-    }
-    if (hasMoreGroups) note += " Some consumer groups are not shown.";
-    setText(part("whole"), note);
+    if (string) setText(part("value"), escapeLines(`${string.text}…`));
+    const note = hasMoreGroups ? "Some consumer groups are not shown." : "";
+    setText(part("whole"), string ? "The preview is truncated." : note);
   }
 
   #renderValue(key) {
@@ -104,7 +159,7 @@ export class KeyPanel {
     setText(part("facts"), `Revision ${key.revision} · ${size} · ${pluralize(key.writes, "write")}`);
 
     const displayed = key.truncated ? `${key.text}…` : indentJSON(key.text);
-    setText(part("value"), displayed);
+    setText(part("value"), escapeLines(displayed));
 
     part("whole").replaceChildren();
     if (displayed !== key.text) {

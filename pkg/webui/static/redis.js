@@ -1,10 +1,12 @@
 // Display of Redis databases and collections.
 
-import { el } from "./dom.js";
+import { el, renderList } from "./dom.js";
 import { indentJSON } from "./json.js";
 import { escapeControls, formatBytes, pluralize } from "./values.js";
 
 const elementNouns = { list: "element", hash: "field", set: "member", zset: "member", string: "byte" };
+
+export const elementNoun = (type) => elementNouns[type] ?? "entry";
 
 // databasePrefix returns what precedes the names of a database's keys in the map.
 export const databasePrefix = (database) => (Number(database) ? `understudy-redis/db${database}/key/` : "");
@@ -18,11 +20,31 @@ export function describeLength({ type, length = 0 }) {
   return type in elementNouns ? pluralize(length, elementNouns[type]) : "";
 }
 
-// renderElements fills a table with a collection's preview, and hides it if that has no rows.
-export function renderElements(table, { columns = [], rows = [] }) {
+// renderElements fills a table with a collection's preview, and hides it if that has no rows. If onExpand is given, each
+// truncated or binary cell has a button that calls it.
+export function renderElements(table, { columns = [], rows = [], page }, onExpand) {
   table.hidden = rows.length === 0;
   table.tHead.replaceChildren(el("tr", {}, ...columns.map((name) => el("th", { scope: "col" }, columnTitle(name)))));
-  table.tBodies[0].replaceChildren(...rows.map((cells) => el("tr", {}, ...cells.map(newCell))));
+
+  // Unchanged rows are kept, so that a write elsewhere in the collection takes away neither a click nor the focus.
+  renderList(
+    table.tBodies[0],
+    rows.map((cells, i) => ({ cells, i, rank: page?.ranks[i] })),
+    ({ cells, i }) => JSON.stringify([i, cells, Boolean(onExpand)]),
+    ({ cells }) => newRow(cells, onExpand),
+  );
+}
+
+function newRow(cells, onExpand) {
+  let rank;
+  const expand = (cell, column) => onExpand && (() => onExpand({ cell, rank, column }));
+
+  return {
+    node: el("tr", {}, ...cells.map((cell, column) => newCell(cell, expand(cell, column)))),
+    update: (row) => {
+      rank = row.rank;
+    },
+  };
 }
 
 // renderGroups fills a table with a stream's consumer groups, and hides it if there are none.
@@ -34,12 +56,16 @@ export function renderGroups(table, { groups = [] }) {
 
 const columnTitle = (name) => (name === "id" ? "ID" : name[0].toUpperCase() + name.slice(1));
 
-function newCell({ text, size, binary, truncated }) {
+function newCell({ text, size, binary, truncated }, onExpand) {
   const lines = indentJSON(text).split("\n").map(escapeControls);
   const cell = el("td", {}, el("div", {}, lines.join("\n") + (truncated ? "…" : "")));
 
   if (size === 0) cell.append(el("small", {}, "(empty)"));
   else if (binary) cell.append(el("small", {}, `${formatBytes(size)}, binary`));
   else if (truncated) cell.append(el("small", {}, `${formatBytes(size)} in total`));
+
+  if (onExpand && (truncated || binary)) {
+    cell.append(el("button", { type: "button", click: onExpand }, truncated ? "Show all" : "Inspect"));
+  }
   return cell;
 }

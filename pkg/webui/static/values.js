@@ -7,6 +7,9 @@ export const escapeControls = (text) =>
     (c) => ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );
 
+// escapeLines is like escapeControls for a text of several lines, whose line breaks and tabs it keeps.
+export const escapeLines = (text) => text.replace(/[^\r\n\t]+|\r(?!\n)/g, escapeControls);
+
 export const pluralize = (n, noun, plural = `${noun}s`) => `${n.toLocaleString("en")} ${n === 1 ? noun : plural}`;
 
 // preview returns the beginning of a value as one line.
@@ -49,6 +52,24 @@ export function formatDuration(seconds) {
         .join(" ");
 }
 
+// base64Key returns the form of a key that consists only of letters, digits, ":", "-" and "_".
+function base64Key(key) {
+  if (key.startsWith("base64:")) return key;
+
+  const bytes = Array.from(new TextEncoder().encode(key), (byte) => String.fromCharCode(byte)).join("");
+  return `base64:${btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`;
+}
+
+// shellQuote returns text as one word of a POSIX shell.
+const shellQuote = (text) => (/^[\w:/.-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+// getCommand returns the command that prints a whole string. Invisible characters would not survive copying or could act
+// on the terminal, and shells disagree about backslashes, so a key with either is given in base64.
+export function getCommand(map, key) {
+  const word = /(?! )[\p{C}\p{Z}\\]/u.test(key) ? base64Key(key) : shellQuote(key);
+  return `understudy get --map ${shellQuote(map)} --raw ${key.startsWith("-") ? "-- " : ""}${word}`;
+}
+
 // dataPath returns the path that reads a page of keys. A query has up to three keys, and long ones fit into the server's
 // limit on headers only as base64, because escaping can triple their size.
 export function dataPath(query) {
@@ -57,10 +78,7 @@ export function dataPath(query) {
 
   for (const name of ["prefix", "after", "key"]) {
     const key = params.get(name) ?? "";
-    if (key.length <= maxPlainLength || key.startsWith("base64:")) continue;
-
-    const bytes = Array.from(new TextEncoder().encode(key), (byte) => String.fromCharCode(byte)).join("");
-    params.set(name, `base64:${btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`);
+    if (key.length > maxPlainLength) params.set(name, base64Key(key));
   }
   return `/page/data?${params}`;
 }
