@@ -25,8 +25,8 @@ const (
 // is the open key, and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText, and
 // only "prefix" is relative to the Redis database. The server chooses "db" and "delimiter" if they are empty.
 //
-// Of an open collection, the response has the elements after "cursor", those before it if "backward" is present, or only
-// the one named by "lookup". With "offset", it has a window into version "known" of the key, which the map had at
+// Of an open collection, the response has the elements after "cursor", those before it if "backward" is present, or
+// only the one named by "lookup". With "offset", it has a window into version "known" of the key, which the map had at
 // revision "read_at". "rank" and "column" then select a collection's cell, and "format" may be "hex".
 //
 // The browser polls this path. The client API is unsuitable because it sends whole values, and a watch would send every

@@ -30,7 +30,7 @@ func (c Cursor) String() string {
 	return strconv.Itoa(c.skip) + "." + base64.RawURLEncoding.EncodeToString([]byte(c.prefix))
 }
 
-// ParseCursor is the inverse of [Cursor.String]. It also accepts "" for the start of a collection and "end" for its end.
+// ParseCursor is the inverse of [Cursor.String]. It also accepts "" for the start and "end" for the end.
 func ParseCursor(text string) (Cursor, error) {
 	switch text {
 	case "":
