@@ -77,7 +77,7 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 			"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/ttl/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*",
 			"GET /v1/maps", "HEAD /v1/maps", "GET /v1/maps/{map}", "/v1/backup/maps/{name}",
 			"POST /v1/restore/keys", "/v1/events", "/", "/page/*", "/page/view", "/page/data",
-			"POST /v1/invalidation-table", "GET /v1/proxy-host",
+			"POST /v1/invalidation-table", "GET /v1/proxy-host", "/v1/proxy-report",
 		},
 		accesstest.Readers: {"/metrics", "/v1/status", "/v1/explain", "/v1/history", "GET /v1/rebuild", "HEAD /v1/rebuild"},
 		accesstest.Status:  {"/status", "/heartbeat"},

@@ -6,28 +6,67 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
 
-// reportTraffic tells the monitors what the Redis clients do, until ctx is done. port is where those clients connect.
-func (p *proxy) reportTraffic(ctx context.Context, port int) {
+// reportTraffic tells the cluster what the Redis clients do, until ctx is done.
+func (p *proxy) reportTraffic(ctx context.Context, sockets *Sockets) {
 	runID := rand.Uint64()
 	meter := newTrafficMeter(time.Now())
 
 	for wake.Sleep(ctx, wake.Until(wire.ProxyReportInterval)) == nil {
 		traffic := meter.measure(time.Now(), p.redis.Counters())
-		traffic.Port = uint16(port)
+		traffic.Port = uint16(sockets.firstPort())
 		traffic.Clients = uint32(p.redis.Activity().Connected)
 
 		if id, ok := p.cluster.CachedMapID(p.Map); ok {
-			p.cluster.ReportProxy(ctx, wire.ProxyReport{RunID: runID, Map: id, Traffic: traffic})
+			report := wire.ProxyReport{RunID: runID, Map: id, Traffic: traffic, Access: sockets.describeAccess()}
+			p.cluster.ReportProxy(ctx, report)
 		}
 	}
+}
+
+// describeAccess returns how redis-cli connects to the first TCP socket, or else to the first Unix socket.
+func (s *Sockets) describeAccess() wire.ProxyAccess {
+	var a wire.ProxyAccess
+	if instance := proxyunit.Instance(filepath.Base(s.settings.StateDir)); s.settings.StateDir == instance.StateDir() {
+		// Only the installer saves the URL that understudy redis cli needs, and only after the proxy has started.
+		if _, err := os.Lstat(instance.ConfigFile("redis.env")); err == nil {
+			a.Service = string(instance)
+		}
+	}
+
+	if i := slices.IndexFunc(s.Clients, func(c Socket) bool { return !c.IsUnix() }); i >= 0 {
+		a.IP = localIP(s.Clients[i].Listener.Addr())
+		a.HasPassword = len(s.Clients[i].Passwords) > 0
+	} else {
+		a.Socket = s.Clients[0].Address
+	}
+	if a.HasPassword {
+		a.PasswordFile, _ = filepath.Abs(s.PasswordFile) // Without the file, the suggested command prompts.
+	}
+
+	a.DropUnsafe()
+	return a
+}
+
+// localIP returns the IP address at which this machine reaches a TCP listener.
+func localIP(listener net.Addr) netip.Addr {
+	address, _ := netip.ParseAddrPort(listener.String()) // The zero value means that it is unknown.
+	if address.Addr().IsUnspecified() {
+		return netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	}
+	return address.Addr()
 }
 
 // trafficMeter turns totals into recent figures. Totals since the start would bury a command that has just become

@@ -80,7 +80,9 @@ func TestProxyTraffic_KnowsEveryCommandAndCode(t *testing.T) {
 	for _, code := range []resp.FailureCode{resp.CodeUnavailable, resp.CodeUnsupported, resp.CodeLimit, resp.CodeNoPermission, resp.CodeOutOfMemory} {
 		want.Errors[string(code)] = 1
 	}
-	for _, reply := range []resp.ErrorReply{"EXECABORT", "NOAUTH", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE", "any other"} {
+	for _, reply := range []resp.ErrorReply{
+		"BUSYGROUP", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE", "any other",
+	} {
 		want.Errors[reply.Code()] = 1
 	}
 

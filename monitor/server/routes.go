@@ -10,6 +10,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/proxyreports"
 	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -88,7 +89,7 @@ type api struct {
 	requests    *requestTotals
 	receiver    heartbeat.Receiver
 
-	proxyReports      proxyReports
+	proxyReports      proxyreports.Store
 	onLibraryFailures func(n uint64)
 }
 

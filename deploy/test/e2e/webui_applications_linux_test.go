@@ -6,12 +6,16 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
@@ -56,10 +60,89 @@ func TestWebUI_ShowsApplications(t *testing.T) {
 	b.openView("Applications")
 	b.showTenApplications()
 	require.Regexp(t, `app2\s+unresponsive\s+–\s+–\s+no report`, b.text("#applications article:nth-child(2) tbody"))
+	b.await("#applications article:nth-child(2) .remedies", "app2: Rerun its installer on 10.0.0.2: sudo understudy proxy --install blog")
 	run[bool](b, `document.querySelector("#applications details").open = true`)
 	b.await("#applications dl", "sudo understudy redis cli analytics -- slowlog get")
 	b.auditEverywhere("applications-ten")
 	require.Empty(t, b.consoleErrors())
+}
+
+// Three proxies are started by hand. One restarts, another stops, and then the monitor fails. A node serves the page.
+func TestWebUI_FollowsProxiesStartedByHand(t *testing.T) {
+	testsize.FullOnly(t)
+	if _, err := exec.LookPath("redis-cli"); err != nil {
+		skipUnlessCI(t, "redis-cli is not in PATH")
+	}
+	axe := readAxe(t)
+	f := startSerialCluster(t, func(_ *fixture, o *cluster.Options) { o.Secure = false })
+
+	const password = "a-password-for-the-test"
+	passwordFile := filepath.Join(t.TempDir(), `<img src=x>  '$(exit 1)" password`)
+	require.NoError(t, os.WriteFile(passwordFile, []byte(password+"\r\n\n"), 0o600))
+
+	ports := map[string]string{}
+	for name, flags := range map[string][]string{"guarded": {"--local-password-file", passwordFile}, "restarted": nil, "stopped": nil} {
+		proxy, err := f.StartProxy(t.Context(), cluster.ProxyOptions{Name: name, Flags: flags})
+		require.NoError(t, err)
+		_, ports[name], err = net.SplitHostPort(proxy.Address)
+		require.NoError(t, err)
+	}
+
+	b := openTab(t, f.URL("app2")+"/")
+	run[bool](b, axe+"; true")
+	b.openView("Applications")
+	for _, port := range ports {
+		b.await("#applications tbody", "port "+port)
+	}
+
+	// Each suggested command reaches the proxy that its heading names.
+	shell := func(command string) string {
+		output, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput()
+		require.NoError(t, err, "%s: %s", command, output)
+		return string(output)
+	}
+	cli := map[string]string{}
+	for name, port := range ports {
+		command := run[string](b, `[...document.querySelectorAll("#applications h4")].find((h) => h.innerText.includes("port `+port+`"))
+			.parentNode.querySelector("code").innerText`)
+		require.Empty(t, strings.TrimSpace(shell(command)))
+
+		cli[name] = strings.TrimSuffix(command, "slowlog get")
+		require.Contains(t, shell(cli[name]+"info server"), "tcp_port:"+port)
+	}
+	require.NotContains(t, b.text("body"), password)
+
+	require.NoError(t, f.Kill("stopped"))
+	require.NoError(t, f.Kill("restarted"))
+	require.NoError(t, f.Start("restarted"))
+	f.awaitSlowly("the proxy has restarted", func() bool { return strings.Contains(shell(cli["restarted"]+"ping || true"), "PONG") })
+
+	// The errors prove that the new process has reported.
+	for _, command := range []string{
+		"xgroup create s g 0 mkstream", "xgroup create s g 0", "xpending s missing", `eval "return redis.error_reply('SOLDOUT no seats')" 0`,
+	} {
+		shell(cli["restarted"] + command)
+	}
+	b.await("#applications tbody", "other 1")
+	require.Regexp(t, `BUSYGROUP 1\s+NOGROUP 1\s+other 1`, b.text("#applications tbody"))
+	require.Equal(t, 1, strings.Count(b.text("#applications tbody"), "port "+ports["restarted"]))
+
+	requireRows := func() {
+		t.Helper()
+		b.await("#applications tbody", "not reporting")
+		rows := b.text("#applications tbody")
+		require.Regexp(t, `port `+ports["stopped"]+`\s+not reporting\s+since \d\d:\d\d:\d\d\s+–`, rows)
+		require.Equal(t, 2, strings.Count(rows, "running"), rows)
+		require.Equal(t, len(ports), strings.Count(rows, "port "), rows)
+	}
+	requireRows()
+	require.NotContains(t, b.text("#applications details"), ports["stopped"])
+	require.Empty(t, b.text("#applications-partial"))
+
+	require.NoError(t, f.Kill("m1"))
+	b.await("#applications-partial", "app2 cannot reach a monitor")
+	requireRows()
+	b.auditEverywhere("applications-without-monitor")
 }
 
 // auditEverywhere audits the current view in both color schemes, wide and narrow.
@@ -91,12 +174,15 @@ func (b *browserTab) showTenApplications() {
 
 		for _, node := range []string{"app1", "app2"} {
 			activity := wire.ProxyActivity{Map: name, Name: name, Node: node, State: wire.ProxyServing, Traffic: traffic}
-			view.Proxies = append(view.Proxies, webui.MapProxy{ProxyActivity: activity, Health: webui.Healthy})
+			commands := []webui.Suggestion{{Text: "Slow commands", Command: "sudo understudy redis cli " + name + " -- slowlog get"}}
+			view.Proxies = append(view.Proxies, webui.MapProxy{ProxyActivity: activity, Health: webui.Healthy, Commands: commands})
 		}
 	}
 	view.Proxies[3].State = wire.ProxyUnresponsive
 	view.Proxies[3].Health = webui.Failure
 	view.Proxies[3].Traffic = nil
+	view.Proxies[3].Commands = nil
+	view.Proxies[3].Remedy = webui.Suggestion{Text: "Rerun its installer on 10.0.0.2", Command: "sudo understudy proxy --install blog"}
 
 	fake, err := json.Marshal(view)
 	require.NoError(b.t, err)

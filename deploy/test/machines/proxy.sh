@@ -295,6 +295,75 @@ inspect_data() {
   expect '^id=[0-9]+ ' app1 "$(code_block docs/troubleshooting.md 'client list')"
 }
 
+# suggestions MACHINE USER prints the commands that the web UI's page Applications shows for a user's proxy, as served by
+# a node's machine. It fails if there are none.
+suggestions() {
+  on "$1" '. /etc/understudy/node.env; curl -fksS -m 5 -u "viewer:$(cat viewer.password)" "https://$UNDERSTUDY_LISTEN/page/view"' |
+    python3 -c 'import json, sys
+for p in json.load(sys.stdin).get("proxies", []):
+    if p["user"] == sys.argv[1]:
+        for s in [p["remedy"]] if "remedy" in p else p.get("commands", []):
+            print(s["command"])' "$2" | grep .
+}
+
+# run_suggestions MACHINE USER runs each command exactly as printed. redis-cli exits with 0 after an error reply, so only
+# the output proves that it worked.
+run_suggestions() {
+  local command commands
+  await "Applications suggests commands for $2" suggestions app1 "$2"
+  mapfile -t commands <"$work/output"
+  [ ${#commands[@]} = 4 ] || fail "unexpected suggestions: ${commands[*]}"
+
+  for command in "${commands[@]}"; do
+    case $command in
+    *' slowlog get') expect '^[0-9]*$' "$1" "$command" ;;
+    *' monitor') expect '^OK$' "$1" "timeout 3 bash -c ${command@Q} || [ \$? = 124 ]" ;;
+    *' info commandstats') expect '^cmdstat_slowlog' "$1" "$command" ;;
+    *' client list') expect '^id=[0-9]+ ' "$1" "$command" ;;
+    *) fail "unexpected suggestion: $command" ;;
+    esac
+    ! grep -E '^(NOAUTH|WRONGPASS|ERR|AUTH failed)' "$work/last" || fail "$command was rejected"
+  done
+}
+
+suggests_remedy() { suggestions app1 "$1" | grep -e --install; }
+
+suggested_commands() {
+  local m redis_url remedy
+  step "install, init, join and join"
+  set_up
+  new_machine web 4
+  on m1 understudy user add viewer --can read 2>/dev/null | on app1 'cat >viewer.password'
+  for m in app1 app2 web; do
+    on $m "[ -e /usr/bin/redis-cli ] || ln -s $redis_cli /usr/bin/"
+    on $m test -e /usr/bin/sudo || put_file $m /usr/bin/sudo 755 <<<$'#!/bin/sh\nexec "$@"' # The commands run as root.
+  done
+
+  step "proxies on the nodes' machines, and on an application's host"
+  for m in app1 app2; do install_named $m; done
+  succeeds m1 understudy user add blog --can write --write-login blog.login
+  copy_login blog
+  succeeds web understudy proxy --install --login blog.login
+  for m in app1 app2; do run_suggestions $m shop.$m; done
+  run_suggestions web blog
+
+  step "a machine loses its proxy"
+  on app2 'systemctl disable --now understudy-proxy@shop.{socket,service} 2>&1
+    rm -r /etc/systemd/system/understudy-proxy@shop.* /etc/understudy-proxy/shop /var/lib/{,private/}understudy-proxy/shop
+    systemctl daemon-reload' >/dev/null
+  await "the proxy is missing" status_has 'shop on app2 is not installed'
+  await "Applications suggests a remedy" suggests_remedy shop.app2
+  remedy=$(cat "$work/output")
+  expect ^REDIS_URL= app2 "$remedy"
+  await "the remedy is no longer suggested" eval '! suggests_remedy shop.app2'
+  run_suggestions app2 shop.app2
+
+  step "the monitor is down"
+  power_off m1
+  run_suggestions app2 shop.app2
+  run_suggestions web blog
+}
+
 remove_named_proxy() {
   local left
   expect 'Installed proxies: shop$' app2 '! understudy proxy --remove shpo'

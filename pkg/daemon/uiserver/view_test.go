@@ -451,7 +451,7 @@ func TestStatus_ShowsProxiesOfReadableMaps(t *testing.T) {
 		},
 	}
 
-	want := []webui.MapProxy{{ProxyActivity: c.Proxies[0], Health: webui.Failure}, {ProxyActivity: c.Proxies[1]}}
+	want := []webui.MapProxy{{ProxyActivity: c.Proxies[0], Health: webui.Failure, Commands: proxyCommands(c.Proxies[0])}, {ProxyActivity: c.Proxies[1]}}
 	require.Equal(t, want, NewStatus("m1", c, AllPermissions()).Proxies)
 
 	onlyShop := Permissions{Map: func(id protocol.MapID) bool { return id == 2 }}

@@ -112,12 +112,12 @@ func IsServiceFailure(r Reply) bool {
 	return ok && !f.isRoutine
 }
 
-// Code returns the first word of e if that is one of Redis's codes, and otherwise ERR. A script can begin its errors with
-// any data, which must not become a label.
+// Code returns the first word of e if that is one of Redis's codes, and otherwise "other". A script can begin its errors
+// with any data, which must not become a label.
 func (e ErrorReply) Code() string {
 	switch code, _, _ := strings.Cut(string(e), " "); code {
-	case "EXECABORT", "NOAUTH", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE":
+	case "BUSYGROUP", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE":
 		return strings.Clone(code)
 	}
-	return "ERR"
+	return "other"
 }

@@ -3,7 +3,6 @@ package clusterclient
 import (
 	"context"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
@@ -193,8 +192,8 @@ func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor
 	return httpx.Call(ctx, c.http, http.MethodPost, monitor, path, counts, new(wire.ClientReport))
 }
 
-// ReportProxy sends report to every monitor that the client has an address of, because any of them may serve the status.
-// It ignores failures, such as the 404 of an older monitor, since the next report replaces this one.
+// ReportProxy sends report to every monitor and node that the client knows, because any of them may serve the status.
+// It ignores failures, such as the 404 of an older node, since the next report replaces this one.
 func (c *Cluster) ReportProxy(ctx context.Context, report wire.ProxyReport) {
 	if route, _ := c.routes.get(report.Map); route.RejectReason != "" || c.routes.lastResponder() == "" {
 		return // The login may be wrong, so each report could add an entry to the audit log.
@@ -203,14 +202,11 @@ func (c *Cluster) ReportProxy(ctx context.Context, report wire.ProxyReport) {
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 
-	nodes := c.routes.addresses.knownNodes()
 	var sending sync.WaitGroup
 	for _, address := range c.routes.addresses.all() {
-		if !slices.Contains(nodes, address) {
-			sending.Go(func() {
-				_ = httpx.Call(ctx, c.http, http.MethodPost, address, wire.PathProxyReport, report, new(struct{}))
-			})
-		}
+		sending.Go(func() {
+			_ = httpx.Call(ctx, c.http, http.MethodPost, address, wire.PathProxyReport, report, new(struct{}))
+		})
 	}
 	sending.Wait()
 }

@@ -1,5 +1,7 @@
 package wire
 
+import "slices"
+
 // PathProxyHost returns a [ProxyHost] on GET, from a node.
 const PathProxyHost = "/v1/proxy-host"
 
@@ -69,3 +71,19 @@ const (
 
 // IsFault reports whether an application cannot rely on a proxy in state s.
 func (s ProxyState) IsFault() bool { return s != ProxyServing && s != ProxyUnchecked }
+
+// DropUnusedProxyNames omits the missing proxies that no machine has installed. The node has only found a user whose name
+// resembles a proxy's.
+func DropUnusedProxyNames(nodes []NodeStatus) {
+	isInstalled := map[string]bool{}
+	for _, n := range nodes {
+		for _, p := range n.Proxies {
+			isInstalled[p.Name] = isInstalled[p.Name] || p.State != ProxyMissing
+		}
+	}
+
+	isGone := func(p ProxyStatus) bool { return !isInstalled[p.Name] }
+	for i, n := range nodes {
+		nodes[i].Proxies = slices.DeleteFunc(slices.Clone(n.Proxies), isGone)
+	}
+}

@@ -2,15 +2,19 @@ package wire
 
 import (
 	"maps"
+	"net/netip"
+	"path"
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
 
-// PathProxyReport is where a local proxy posts a [ProxyReport] to every monitor. 0.11.0 responds with 404.
+// PathProxyReport is where a local proxy posts a [ProxyReport] to every monitor and node. A node of 0.12.0
+// responds with 404.
 const PathProxyReport = "/v1/proxy-report"
 
 const (
@@ -22,6 +26,8 @@ const (
 	MaxTopCommands = 5
 	// MaxCommandRate limits [ProxyTraffic.CommandsPerSecond].
 	MaxCommandRate = 1e9
+	// maxAccessPath limits the paths in a [ProxyAccess], in bytes. Even if JSON escapes each byte, a report stays valid.
+	maxAccessPath = 255
 )
 
 // ProxyReport describes a local proxy's Redis clients. Any user can forge one, so no finding may depend on it.
@@ -29,6 +35,41 @@ type ProxyReport struct {
 	RunID   uint64         `json:"run_id"` // tells the proxies of one user apart
 	Map     protocol.MapID `json:"map"`
 	Traffic ProxyTraffic   `json:"traffic"`
+	Access  ProxyAccess    `json:"access,omitzero"`
+}
+
+// ProxyAccess describes how redis-cli connects to a proxy on that proxy's machine. It contains no password. A proxy of
+// 0.12.0 sends none.
+type ProxyAccess struct {
+	Service      string     `json:"service,omitempty"` // the name for understudy redis cli, if the proxy is installed
+	IP           netip.Addr `json:"ip,omitzero"`       // belongs to [ProxyTraffic.Port]
+	Socket       string     `json:"socket,omitempty"`  // the path of a Unix socket, if there is no port
+	HasPassword  bool       `json:"has_password,omitempty"`
+	PasswordFile string     `json:"password_file,omitempty"`
+}
+
+// DropUnsafe clears the fields that must not become part of a command that an administrator runs.
+func (a *ProxyAccess) DropUnsafe() {
+	if protocol.CheckName("proxy", a.Service) != nil {
+		a.Service = ""
+	}
+	if a.IP.Zone() != "" { // A zone can be any text.
+		a.IP = netip.Addr{}
+	}
+	if !isPrintablePath(a.Socket) {
+		a.Socket = ""
+	}
+
+	// A forged report must not make the command send a file's contents to another host.
+	if !isPrintablePath(a.PasswordFile) || !a.IP.IsLoopback() {
+		a.PasswordFile = ""
+	}
+}
+
+// isPrintablePath reports whether name is an absolute path that a page shows exactly as a shell would receive it.
+func isPrintablePath(name string) bool {
+	isHidden := func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
+	return path.IsAbs(name) && len(name) <= maxAccessPath && !strings.ContainsFunc(name, isHidden)
 }
 
 // ProxyTraffic holds a proxy's own figures. It contains no keys or values.
@@ -64,7 +105,9 @@ func keepOnly(counts map[string]uint64, names []string) {
 	maps.DeleteFunc(counts, func(name string, _ uint64) bool { return !slices.Contains(names, name) })
 }
 
-const redisErrorCodes = "ERR EXECABORT LIMIT NOAUTH NOPERM NOPROTO NOSCRIPT OOM UNAVAILABLE UNSUPPORTED WRONGPASS WRONGTYPE"
+const redisErrorCodes = `
+	BUSYGROUP ERR EXECABORT INVALIDOBJ LIMIT NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT OOM UNAVAILABLE UNSUPPORTED WRONGPASS
+	WRONGTYPE other`
 
 // redisCommands lists the commands that proxies support, because monitors do not link the Redis packages. A test in
 // client/proxy checks that none is missing.
@@ -93,7 +136,11 @@ type ProxyActivity struct {
 	Node  string     `json:"node,omitempty"`
 	State ProxyState `json:"state,omitempty"`
 	User  string     `json:"user,omitempty"` // root in a cluster without a secret
-	// Host is the IP address from which the latest report came. Host and Traffic are unset if there is no recent report.
+	// Host is the IP address from which the latest report came. Host, Access and Traffic are unset if an installed
+	// proxy has no recent report.
 	Host    string        `json:"host,omitempty"`
 	Traffic *ProxyTraffic `json:"traffic,omitempty"`
+	Access  ProxyAccess   `json:"access,omitzero"`
+	// LastReport is set only in [Cluster.StaleProxies], whose Traffic contains nothing but the port.
+	LastReport time.Time `json:"last_report,omitzero"`
 }

@@ -2,18 +2,15 @@
 
 import { el, renderList, setAttribute, setText, tableRow } from "./dom.js";
 import { routeHash } from "./router.js";
+import { formatTime } from "./time.js";
 import { formatBytes, pluralize } from "./values.js";
 
 const byId = (id) => document.getElementById(id);
-const questions = [
-  ["Slow commands", "slowlog get"],
-  ["Every command, live", "monitor"],
-  ["Calls and time by command", "info commandstats"],
-  ["Connections", "client list"],
-];
 
 // renderApplications shows the maps that have a proxy, sorted as in the status.
-export function renderApplications({ maps, reporter, proxies = [] }, meter) {
+export function renderApplications(status, meter) {
+  const { maps, reporter } = status;
+  const proxies = [...(status.proxies ?? []), ...(status.stale_proxies ?? [])];
   const applications = maps
     .map((map) => ({ map, proxies: proxies.filter((p) => p.map === map.name) }))
     .filter((a) => a.proxies.length > 0);
@@ -26,9 +23,13 @@ export function renderApplications({ maps, reporter, proxies = [] }, meter) {
   );
 
   byId("applications-empty").hidden = applications.length > 0;
+  setText(byId("applications-empty"), `No proxy is reporting to ${reporter}. Local proxies report every few seconds.`);
+
+  byId("applications-partial").hidden = !status.proxies_from_node;
   setText(
-    byId("applications-empty"),
-    `No proxy is reporting to ${reporter}. Each local proxy reports to the monitors every few seconds.`,
+    byId("applications-partial"),
+    `${reporter} cannot reach a monitor, so it shows what it knows itself. A proxy that does not report to ` +
+      `${reporter}, such as one of version 0.12.0, may be serving although it is missing here or has no figures.`,
   );
 }
 
@@ -56,43 +57,67 @@ function newApplication(name, meter, showsCommands) {
         () => newRow(part("table")),
       );
 
-      const prefix = cliPrefix(proxies);
-      renderList(
-        part("dl"),
-        questions,
-        ([, command]) => prefix + command,
-        ([question, command]) => ({
-          node: el("div", {}, el("dt", {}, question), el("dd", {}, el("code", {}, `${prefix} ${command}`))),
-        }),
-      );
+      const remedies = proxies.filter((p) => p.remedy).map((p) => ({ label: labelOf(p), ...p.remedy }));
+      renderList(part(".remedies"), remedies, JSON.stringify, newRemedy);
+
+      const groups = groupByCommands(proxies);
+      part("details").hidden = groups.length === 0;
+      renderList(part(".commands"), groups, ({ commands }) => JSON.stringify(commands), newCommands);
     },
   };
 }
 
-// cliPrefix returns the command that runs redis-cli against one of proxies, preferably an installed one.
-function cliPrefix(proxies) {
-  const installed = proxies.find((p) => p.name);
-  if (installed) return `sudo understudy redis cli ${installed.name} --`;
+function newRemedy({ label, text, command }) {
+  return { node: el("p", {}, el("strong", {}, `${label}: `), `${text}: `, el("code", {}, command)) };
+}
 
-  const { port } = proxies[0].traffic;
-  return port ? `redis-cli -p ${port}` : "redis-cli -s SOCKET";
+// groupByCommands lists each set of commands once, because an installed proxy has the same on every machine.
+function groupByCommands(proxies) {
+  const groups = new Map();
+  for (const proxy of proxies.filter((p) => p.commands)) {
+    const key = JSON.stringify(proxy.commands);
+    if (!groups.has(key)) groups.set(key, { commands: proxy.commands, labels: [] });
+    groups.get(key).labels.push(labelOf(proxy));
+  }
+  return [...groups.values()];
+}
+
+function newCommands({ commands }) {
+  const title = el("h4");
+  const entries = commands.map(({ text, command }) =>
+    el("div", {}, el("dt", {}, text), el("dd", {}, el("code", {}, command))),
+  );
+
+  return {
+    node: el("div", {}, title, el("dl", {}, ...entries)),
+    update: ({ labels }) => setText(title, `On ${labels.join(", ")}`),
+  };
+}
+
+// labelOf names a proxy as its row does.
+function labelOf(proxy) {
+  const { machine, remark } = describeProxy(proxy);
+  return remark ? `${machine} (${remark})` : machine;
 }
 
 function newRow(table) {
   const [machine, state, clients, rate, commands, errors] = Array.from({ length: 6 }, () => el("span"));
   const remark = el("small");
-  const node = tableRow(table, el("span", {}, machine, remark), state, clients, rate, commands, errors);
+  const since = el("small");
+  const labelCells = [el("span", {}, machine, remark), el("span", {}, state, since)];
+  const node = tableRow(table, ...labelCells, clients, rate, commands, errors);
   state.className = "sign";
 
   return {
     node,
     update: (proxy) => {
-      const { traffic } = proxy;
+      const traffic = proxy.last_report ? undefined : proxy.traffic;
       const labels = describeProxy(proxy);
       setAttribute(node, "data-health", labels.health);
       setText(machine, labels.machine);
       setText(remark, labels.remark);
       setText(state, labels.state);
+      setText(since, proxy.last_report ? `since ${formatTime(proxy.last_report)}` : "");
 
       setText(clients, traffic ? formatNumber(traffic.clients) : "–");
       setText(rate, traffic ? formatNumber(traffic.commands_per_second) : "–");
@@ -103,7 +128,7 @@ function newRow(table) {
 }
 
 // describeProxy returns a proxy's labels. No node checks a proxy that is not installed, so it is only known to run.
-function describeProxy({ map, name, node, state, health, user, host, traffic }) {
+function describeProxy({ map, name, node, state, health, user, host, traffic, last_report: lastReport }) {
   if (node) {
     return {
       machine: node,
@@ -117,8 +142,8 @@ function describeProxy({ map, name, node, state, health, user, host, traffic }) 
   return {
     machine: host ?? "Other host",
     remark: remarks.filter(Boolean).join(", "),
-    state: "running",
-    health: "healthy",
+    state: lastReport ? "not reporting" : "running",
+    health: lastReport ? "warning" : "healthy",
   };
 }
 
@@ -133,9 +158,10 @@ function renderCounts(parent, counts, placeholder) {
     ([name, count]) => {
       if (count === undefined) return { node: el("span", { class: "none" }, name) };
 
+      const label = name === "other" ? name : name.toUpperCase(); // "other" is not an error code
       const number = el("span");
       return {
-        node: el("span", {}, el("span", { class: "count" }, el("b", {}, name.toUpperCase()), " ", number), " "),
+        node: el("span", {}, el("span", { class: "count" }, el("b", {}, label), " ", number), " "),
         update: ([, n]) => setText(number, formatNumber(n)),
       };
     },
