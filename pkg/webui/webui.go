@@ -23,7 +23,8 @@ const (
 
 // PathData serves uiserver.Data. The "map", "db", "prefix", "delimiter" and "after" parameters select the key list. "key"
 // is the open key, and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText, and
-// only "prefix" is relative to the Redis database. The server chooses "db" and "delimiter" if they are empty.
+// only "prefix" is relative to the Redis database. The server chooses "db" and "delimiter" if they are empty. With
+// "counts", it serves only the number of keys in each database.
 //
 // Of an open collection, the response has the elements after "cursor", those before it if "backward" is present, or
 // only the one named by "lookup". With "offset", it has a window into version "known" of the key, which the map had at

@@ -57,6 +57,9 @@ type Data struct {
 	Delimiter string `json:"delimiter"`
 	Database  int    `json:"database"`            // the listed Redis database; 0 contains all ordinary keys
 	Databases []int  `json:"databases,omitempty"` // those that have keys, if the map is known to contain Redis data
+
+	// Counts has the DBSIZE of each database. It is set only on request, and then all other fields are zero.
+	Counts []int `json:"counts,omitempty"`
 }
 
 // Breadcrumb is a folder that contains the listed keys.
@@ -72,7 +75,7 @@ type Row struct {
 	Folder bool   `json:"folder,omitempty"` // Key is a prefix, and Value is zero
 	Prefix string `json:"prefix,omitempty"` // the folder to open, within the database: Key or its only subfolder
 	// Count is the number of keys in a folder and its subfolders, or 0 if it is unknown. FirstKey is the name of the first
-	// one, relative to Prefix.
+	// one, relative to Prefix. Like all names, its text is encoded with [kv.KeyText].
 	Count    int      `json:"count,omitempty"`
 	FirstKey *Excerpt `json:"first_key,omitempty"`
 	Value
@@ -154,6 +157,11 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	}
 
 	reader := staleReader{Service: d.maps, id: id, previewSlots: d.previewSlots}
+	if q.Has("counts") {
+		counts, err := reader.keyCounts(ctx)
+		return &Data{Counts: counts}, err
+	}
+
 	databases, err := reader.databases(ctx)
 	if err != nil {
 		return nil, err

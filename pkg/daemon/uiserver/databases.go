@@ -11,26 +11,38 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// databases returns the Redis databases that have keys, in order. It returns none unless the Redis layer has stored
-// something under its prefix, because database 0 alone looks like any other map.
-func (r staleReader) databases(ctx context.Context) (numbers []int, _ error) {
+// keyRange contains only clients' keys of one database.
+type keyRange struct {
+	database   int
+	start, end string
+}
+
+// databaseRanges returns the ranges that may have clients' keys, by database. isRedis reports whether the Redis layer has
+// stored something under its prefix.
+func (r staleReader) databaseRanges(ctx context.Context) (ranges []keyRange, isRedis bool, _ error) {
 	const reserved = redisformat.ReservedPrefix
 
 	folders, err := r.names(ctx, reserved, reserved, kv.PrefixEnd(reserved), maxRows)
-	if err != nil || len(folders) == 0 {
-		return nil, err
+	if err != nil {
+		return nil, false, err
 	}
 
 	// The keys of database 0 are on both sides of the reserved prefix.
-	type keyRange struct {
-		database   int
-		start, end string
-	}
-	ranges := []keyRange{{0, "", reserved}, {0, kv.PrefixEnd(reserved), kv.NoEnd}}
+	ranges = []keyRange{{0, "", reserved}, {0, kv.PrefixEnd(reserved), kv.NoEnd}}
 	for number := 1; number < redisformat.NumDatabases; number++ {
 		if folder := redisformat.DatabaseFolder(number); slices.Contains(folders, string(folder)) {
 			ranges = append(ranges, keyRange{number, folder.KeyPrefix(), kv.PrefixEnd(folder.KeyPrefix())})
 		}
+	}
+	return ranges, len(folders) > 0, nil
+}
+
+// databases returns the Redis databases that have keys, in order. It returns none unless the Redis layer has stored
+// something under its prefix, because database 0 alone looks like any other map.
+func (r staleReader) databases(ctx context.Context) (numbers []int, _ error) {
+	ranges, isRedis, err := r.databaseRanges(ctx)
+	if err != nil || !isRedis {
+		return nil, err
 	}
 
 	for _, keys := range ranges {
@@ -43,6 +55,27 @@ func (r staleReader) databases(ctx context.Context) (numbers []int, _ error) {
 		}
 	}
 	return slices.Compact(numbers), nil
+}
+
+// keyCounts counts each database's keys. Its cost does not depend on their number; see [staleReader.count].
+func (r staleReader) keyCounts(ctx context.Context) ([]int, error) {
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
+	defer cancel()
+
+	ranges, _, err := r.databaseRanges(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	counts := make([]int, redisformat.NumDatabases)
+	for _, keys := range ranges {
+		count, _, err := r.count(ctx, keys.start, keys.end)
+		if err != nil {
+			return nil, err
+		}
+		counts[keys.database] += count
+	}
+	return counts, nil
 }
 
 // names returns up to limit keys and subfolders of folder in the range [start, end).

@@ -16,7 +16,8 @@ type subfolder struct {
 // folderRow returns the row of the subfolder with the stored prefix key. parent is the listed folder within the database.
 // If the keys cannot be counted before ctx is done, the row has no count.
 func (r staleReader) folderRow(ctx context.Context, key, databasePrefix, parent, delimiter string) Row {
-	count, first := r.count(ctx, key)
+	count, first, _ := r.count(ctx, key, kv.PrefixEnd(key))
+	first = strings.TrimPrefix(first, key)
 
 	// A bare delimiter tells the user nothing, so it is merged with its only subfolder, as in Django's ":1:".
 	target := key
@@ -35,28 +36,41 @@ func (r staleReader) folderRow(ctx context.Context, key, databasePrefix, parent,
 		Folder: true, Prefix: kv.KeyText(prefix), Count: count,
 	}
 	if first != "" {
-		row.FirstKey = new(newExcerpt(first, maxPreviewBytes, maxPreviewBytes/3))
+		row.FirstKey = nameExcerpt(first)
 	}
 	return row
 }
 
-// count returns the number of keys with prefix, and the rest of the first one's name. It reads only that key, because a
-// replica counts a range by the ranks of its ends. It returns 0 if the read fails.
-func (r staleReader) count(ctx context.Context, prefix string) (count int, first string) {
-	if ctx.Err() != nil {
-		return 0, ""
+// nameExcerpt returns the beginning of a name, encoded with [kv.KeyText]. It does not cut a character in two, which
+// would be displayed as invalid bytes.
+func nameExcerpt(name string) *Excerpt {
+	end := len(name)
+	for i := range name {
+		if i >= maxPreviewBytes {
+			end = i
+			break
+		}
+	}
+	return &Excerpt{Size: int64(len(name)), Text: kv.KeyText(name[:end]), Truncated: end < len(name)}
+}
+
+// count returns the number of keys in the range [start, end), and the first one. It reads only that key, because a
+// replica counts a range by the ranks of its ends.
+func (r staleReader) count(ctx context.Context, start, end string) (count int, first string, _ error) {
+	if err := ctx.Err(); err != nil {
+		return 0, "", err
 	}
 
 	res, err := r.Range(ctx, &kv.RangeRequest{
-		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: 1, KeysOnly: true, Consistency: kv.Stale, Uncounted: true,
+		Map: r.id, Key: start, End: end, Limit: 1, KeysOnly: true, Consistency: kv.Stale, Uncounted: true,
 	})
 	if err != nil {
-		return 0, ""
+		return 0, "", err
 	}
 	defer res.Close()
 
 	if len(res.Entries) == 0 {
-		return 0, ""
+		return 0, "", nil
 	}
-	return res.Count, strings.TrimPrefix(res.Entries[0].Key, prefix)
+	return res.Count, strings.Clone(res.Entries[0].Key), nil
 }

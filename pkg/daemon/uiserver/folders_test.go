@@ -43,6 +43,19 @@ func TestFolders_AreCountedWithoutReadingKeys(t *testing.T) {
 	require.Empty(t, replica.entries[1].Value)
 }
 
+func TestFolders_EncodeFirstKeyLikeOtherNames(t *testing.T) {
+	filler := strings.Repeat("x", maxPreviewBytes-1)
+	for name, want := range map[string]string{
+		"\xff\x00":    kv.KeyText("\xff\x00"),
+		"base64:YQ":   kv.KeyText("base64:YQ"),
+		filler + "éé": filler + "é",
+	} {
+		m := fakemap.New("app1")
+		do(t, m, put("a/"+name, "v"))
+		require.Equal(t, want, readData(t, m, "").Rows[0].FirstKey.Text)
+	}
+}
+
 func TestFolders_MergeBareDelimiterWithOnlySubfolder(t *testing.T) {
 	for keys, want := range map[string]string{
 		":1:a :1:b z": ":1:",

@@ -1,9 +1,10 @@
 // This module renders the applications: one entry for each map that proxies serve.
 
 import { el, renderList, setAttribute, setText, tableRow } from "./dom.js";
+import { renderKeyCount } from "./key-count.js";
 import { routeHash } from "./router.js";
 import { formatTime } from "./time.js";
-import { formatBytes, pluralize } from "./values.js";
+import { formatBytes } from "./values.js";
 
 const byId = (id) => document.getElementById(id);
 
@@ -46,7 +47,7 @@ function newApplication(name, meter, showsCommands) {
   return {
     node,
     update: ({ map, proxies }) => {
-      setText(part(".keys"), `${pluralize(map.size.keys, "key")}, incl. internal`);
+      renderKeyCount(part(".keys"), map);
       setText(part(".memory"), `${formatBytes(map.size.bytes)} of memory`);
       setText(part(".writes"), `${formatNumber(meter.writes(name))} writes/s`);
 

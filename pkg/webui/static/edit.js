@@ -3,7 +3,8 @@
 import { confirmAction, toast } from "./admin.js";
 import { setText } from "./dom.js";
 import { fetchJSON } from "./feed.js";
-import { dataPath, escapeControls, keyPath, pluralize, preview, rejection } from "./values.js";
+import { displayName, escapeName, isInternal, shorten, splitKey, storedKey } from "./names.js";
+import { dataPath, keyPath, pluralize, preview, rejection } from "./values.js";
 
 const timeout = 30_000; // ms
 const maxValue = 3 << 19; // bytes
@@ -20,16 +21,15 @@ part("file").addEventListener("change", () => {
   part("value").disabled = part("file").files.length > 0;
 });
 
-// internalPath matches the unescaped path of a key for which redisformat.IsInternal is true.
-const internalPath = /^\/v1\/maps\/[^/]+\/kv\/understudy-redis\/(?!db([1-9]|1[0-5])\/key\/)/;
+async function write(method, map, key, { query = "", revision, body }) {
+  if (isInternal(key)) throw rejection("this key is internal to the Redis layer");
 
-async function write(method, path, headers, body) {
-  // decodeURIComponent would reject a binary key.
-  const unescaped = path.replace(/%(..)/g, (_, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
-  if (internalPath.test(unescaped)) throw rejection("this key is internal to the Redis layer");
-
-  return await fetchJSON(path, timeout, { method, headers, body });
+  return await fetchJSON(keyPath(map, key) + query, timeout, { method, headers: preconditionHeaders(revision), body });
 }
+
+const shortName = (key) => shorten(displayName(key));
+
+const describePlace = (map, database) => (database ? `database ${database} of map ${map}` : `map ${map}`);
 
 // preconditionHeaders is the condition that a key is unchanged since it was shown. A missing key has revision 0.
 const preconditionHeaders = (revision) =>
@@ -38,14 +38,28 @@ const preconditionHeaders = (revision) =>
 const shortPreview = (key) =>
   preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
 
-// editKey lets the user write a key. shown is its current state, or undefined for a new key.
-export function editKey(map, name, shown, onDone) {
+// createKey lets the user add a key to a Redis database, which is 0 for ordinary keys. The name begins as prefix.
+// onDone receives the stored key.
+export function createKey(map, database, prefix, onDone) {
+  setText(part("title"), `New key in ${describePlace(map, database)}`);
+  Object.assign(part("key"), { value: escapeName(prefix), readOnly: false });
+  openEditor(map, () => storedKey(database, part("key").value), undefined, onDone);
+}
+
+// editKey lets the user replace the value of a stored key. shown is its current state.
+export function editKey(map, key, shown, onDone) {
+  setText(part("title"), `Edit key in ${describePlace(map, splitKey(key).database)}`);
+  Object.assign(part("key"), { value: displayName(key), readOnly: true });
+  openEditor(map, () => key, shown, onDone);
+}
+
+// openEditor shows the form. readKey returns the stored key to write, or throws a rejection.
+function openEditor(map, readKey, shown, onDone) {
   // A text field would alter other values, because it drops carriage returns.
   const editable = !shown || !(shown.binary || shown.truncated || shown.text.includes("\r"));
-  let expected = { name, revision: shown?.revision ?? "0" };
+  let expected = shown && { key: readKey(), revision: shown.revision };
 
-  setText(part("title"), `${shown ? "Edit key in" : "New key in"} map ${map}`);
-  Object.assign(part("key"), { value: shown ? escapeControls(name) : name, readOnly: Boolean(shown) });
+  part("escapes").hidden = Boolean(shown);
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
@@ -59,10 +73,17 @@ export function editKey(map, name, shown, onDone) {
   setStatus("", "Save");
 
   const submit = async () => {
-    const key = shown ? name : part("key").value;
+    let key;
+    try {
+      key = readKey();
+    } catch (e) {
+      setStatus(`Not saved: ${e.message}`, "Save");
+      return;
+    }
+
     const ttl = part("ttl").value.trim();
     const value = part("file").files[0] ?? part("value").value;
-    const revision = key === expected.name ? expected.revision : "0";
+    const revision = key === expected?.key ? expected.revision : "0";
     part("save").disabled = true;
 
     const error = await (async () => {
@@ -71,12 +92,7 @@ export function editKey(map, name, shown, onDone) {
       if (value.size > maxValue) {
         throw rejection(`the file is too large: ${pluralize(value.size, "byte")}, limit 1.5 MiB`);
       }
-      await write(
-        "PUT",
-        keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`),
-        preconditionHeaders(revision),
-        value,
-      );
+      await write("PUT", map, key, { query: ttl && `?${new URLSearchParams({ ttl })}`, revision, body: value });
     })().catch((e) => e);
 
     const latest =
@@ -89,12 +105,12 @@ export function editKey(map, name, shown, onDone) {
     const stillOpen = save === submit && dialog.open; // the user may have closed the dialog
     if (!error) {
       if (stillOpen) dialog.close();
-      toast(`saved "${escapeControls(key)}"`);
+      toast(`saved "${shortName(key)}"`);
       onDone(key);
     } else if (latest?.collection && stillOpen) {
       setStatus("Not saved: the key is a Redis collection. Edit it with a Redis client.", "Save");
     } else if (latest && stillOpen) {
-      expected = { name: key, revision: latest.revision };
+      expected = { key, revision: latest.revision };
       if (latest.revision === "0") {
         setStatus("Not saved: the key was deleted in the meantime.", "Recreate");
       } else {
@@ -116,20 +132,20 @@ export function editKey(map, name, shown, onDone) {
   part(shown ? "value" : "key").focus();
 }
 
-export function deleteKey(map, name, shown, onDone) {
+export function deleteKey(map, key, shown, onDone) {
   confirmAction({
-    title: `Delete key from map ${map}`,
+    title: `Delete key from ${describePlace(map, splitKey(key).database)}`,
     button: "Delete the key",
-    description: `${escapeControls(name)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${shortPreview(shown)}`,
+    description: `${shortName(key)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${shortPreview(shown)}`,
     action: async () => {
-      await write("DELETE", keyPath(map, name), preconditionHeaders(shown.revision))
+      await write("DELETE", map, key, { revision: shown.revision })
         .catch((e) => {
           throw e.code === "precondition_failed"
             ? rejection("the key was written or deleted in the meantime. Review it and retry.")
             : e;
         })
         .finally(onDone);
-      return `deleted "${escapeControls(name)}"`;
+      return `deleted "${shortName(key)}"`;
     },
   });
 }

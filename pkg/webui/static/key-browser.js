@@ -1,11 +1,13 @@
 import { renderCaches } from "./caches.js";
 import { el, renderList, setAttribute, setText } from "./dom.js";
-import { editKey } from "./edit.js";
+import { createKey } from "./edit.js";
 import { fetchJSON, isDirect } from "./feed.js";
 import { KeyPanel } from "./key-panel.js";
-import { databasePrefix, describeLength } from "./redis.js";
+import { ListPosition } from "./list-position.js";
+import { escapeName, keyLabel, unescapeName } from "./names.js";
+import { describeLength } from "./redis.js";
 import { currentRoute, routeHash } from "./router.js";
-import { dataPath, escapeControls, formatBytes, formatDuration, pluralize, preview } from "./values.js";
+import { dataPath, formatBytes, formatDuration, pluralize, preview } from "./values.js";
 
 const minPollInterval = 500; // ms
 const maxPollInterval = 2000; // ms
@@ -14,6 +16,12 @@ const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 const section = document.getElementById("data");
 const part = (name) => document.getElementById(`data-${name}`);
+
+const typedPrefix = () => unescapeName(part("prefix").value);
+
+// A key and a folder can have the same name.
+const keyRowID = (key) => `key ${key}`;
+const folderRowID = (prefix) => `folder ${prefix}`;
 
 // formatTTL returns a row's remaining TTL. For a key with a lease, the list has at most the granted TTL.
 function formatTTL(row) {
@@ -40,6 +48,8 @@ const largestMap = (maps) => maps.reduce((largest, m) => (m.size.bytes > largest
 export class KeyBrowser {
   #query = {}; // map, db, delimiter, prefix, after and key
   #appliedHash; // the URL's fragment from which #query was derived
+  #defaults; // what was chosen for the last URL that left the choice open: hash, map, db and delimiter
+  #position = new ListPosition(part("keys"));
   #previousPages = new Map(); // the cursor of the previous page, by cursor
   #status;
   #data;
@@ -60,7 +70,7 @@ export class KeyBrowser {
     on("new", "click", () => this.#createKey());
 
     // Typing must not add a history entry per character.
-    on("prefix", "input", () => location.replace(this.#hash({ prefix: part("prefix").value, after: "" })));
+    on("prefix", "input", () => location.replace(this.#hash({ prefix: typedPrefix(), after: "" })));
     document.addEventListener("visibilitychange", () => this.#poll());
   }
 
@@ -97,9 +107,11 @@ export class KeyBrowser {
     }
     this.#appliedHash = location.hash;
 
+    // Back must lead to the list that was shown, even if its URL does not name it.
+    const defaults = this.#defaults?.hash === location.hash ? this.#defaults : {};
     const { maps } = this.#status;
     const query = Object.fromEntries(
-      ["map", "db", "delimiter", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? ""]),
+      ["map", "db", "delimiter", "prefix", "after", "key"].map((p) => [p, params.get(p) ?? defaults[p] ?? ""]),
     );
     query.map ||= largestMap(maps);
     if (!["/", ":"].includes(query.delimiter)) query.delimiter = ""; // the server chooses
@@ -116,6 +128,7 @@ export class KeyBrowser {
       renderList(part("breadcrumbs"), []);
     }
 
+    this.#position.returnTo(this.#rowsLeftFor(query));
     this.#query = query;
     document.getElementById("nav-keys").href = routeHash("keys", {
       map: params.get("map"),
@@ -125,9 +138,19 @@ export class KeyBrowser {
     part("map").value = query.map;
     if (query.db) part("db").value = query.db;
     if (query.delimiter) part("delimiter").value = query.delimiter;
-    if (part("prefix").value !== query.prefix) part("prefix").value = query.prefix;
+    if (typedPrefix() !== query.prefix) part("prefix").value = escapeName(query.prefix);
     this.#panel.open(query.map, query.key);
+    if (this.#data) this.#position.restore({ sameList: true });
     this.#poll();
+  }
+
+  // rowsLeftFor returns the IDs of the open key and folder that the user leaves by navigating to query.
+  #rowsLeftFor(query) {
+    const { map, key, prefix } = this.#query;
+    const isTyping = !key && document.activeElement === part("prefix");
+    if (query.key || query.map !== map || isTyping) return [];
+
+    return [key && keyRowID(key), prefix !== query.prefix && folderRowID(prefix)].filter(Boolean);
   }
 
   #hash(changes) {
@@ -146,10 +169,7 @@ export class KeyBrowser {
     const { map, db, prefix } = this.#query;
     const { hash } = location;
 
-    // A name cannot be appended to base64, and a text field drops line breaks.
-    const name = /^base64:|[\r\n]/.test(prefix) ? "" : prefix;
-
-    editKey(map, databasePrefix(db) + name, undefined, (key) => {
+    createKey(map, Number(db), prefix, (key) => {
       // Back works while the editor is open, and may have selected another map.
       if (location.hash === hash) this.#navigate({ key });
     });
@@ -238,15 +258,21 @@ export class KeyBrowser {
 
     part("new").hidden = !data.can_write;
     this.#panel.render(data.open, data.can_write);
+    this.#position.restore({ sameList: false });
   }
 
   // adoptDefaults keeps what the server chose for missing parameters, so that the view does not jump as keys come and go.
   #adoptDefaults({ delimiter, database, databases }) {
+    if (this.#query.delimiter && (this.#query.db || !databases)) return;
+
     if (!this.#query.delimiter) {
       this.#query.delimiter = delimiter;
       part("delimiter").value = delimiter;
     }
     if (databases) this.#query.db ||= String(database);
+
+    const { map, db } = this.#query;
+    this.#defaults = { hash: this.#appliedHash, map, db, delimiter: this.#query.delimiter };
   }
 
   // renderDatabases offers the Redis databases that have keys, and the selected one even if it has become empty.
@@ -305,7 +331,7 @@ export class KeyBrowser {
       crumbs,
       (crumb) => crumb.prefix,
       ({ name, prefix }) => {
-        const link = el("a", { href: this.#folderHash(prefix) }, escapeControls(name));
+        const link = el("a", { href: this.#folderHash(prefix) }, escapeName(name));
 
         return {
           node: el("li", {}, link),
@@ -334,8 +360,8 @@ export class KeyBrowser {
     const example = el("span");
     const link = el(
       "a",
-      { class: "folder", href: this.#folderHash(prefix) },
-      el("span", { class: "key" }, escapeControls(name)),
+      { class: "folder", href: this.#folderHash(prefix), "data-row": folderRowID(prefix) },
+      keyLabel(name),
       el("span", { class: "value" }, total, example),
     );
 
@@ -343,7 +369,8 @@ export class KeyBrowser {
       node: el("li", {}, link),
       update: ({ count, first_key: firstKey }) => {
         setText(total, count ? pluralize(count, "key") : "");
-        setText(example, firstKey ? `${count === 1 ? ":" : ", such as"} ${preview(firstKey)}` : "");
+        const first = firstKey && escapeName(firstKey.text) + (firstKey.truncated ? "…" : "");
+        setText(example, first ? `${count === 1 ? ":" : ", such as"} ${first}` : "");
       },
     };
   }
@@ -356,8 +383,8 @@ export class KeyBrowser {
     const size = el("span", { class: "size" });
     const link = el(
       "a",
-      { href: this.#hash({ key }) },
-      el("span", { class: "key" }, escapeControls(name)),
+      { "data-row": keyRowID(key) },
+      keyLabel(name),
       el("span", { class: "value" }, type, value),
       ttl,
       size,
@@ -373,6 +400,7 @@ export class KeyBrowser {
         setText(value, summary ? describeLength(summary) : preview(row));
         setText(ttl, formatTTL(row));
         setText(size, formatBytes(row.size));
+        setAttribute(link, "href", this.#hash({ key }));
         setAttribute(link, "aria-current", String(key === this.#query.key));
 
         if (BigInt(row.revision) <= seen || reducedMotion.matches) return;

@@ -3,18 +3,10 @@ import { deleteKey, editKey } from "./edit.js";
 import { ElementPager } from "./element-pager.js";
 import { apiURL } from "./feed.js";
 import { indentJSON } from "./json.js";
-import { clientName, describeLength, renderGroups } from "./redis.js";
+import { displayName } from "./names.js";
+import { describeLength, renderGroups } from "./redis.js";
 import { ValueViewer } from "./value-viewer.js";
-import {
-  escapeControls,
-  escapeLines,
-  formatBytes,
-  formatDuration,
-  getCommand,
-  keyPath,
-  pluralize,
-  preview,
-} from "./values.js";
+import { escapeLines, formatBytes, formatDuration, getCommand, keyPath, pluralize, preview } from "./values.js";
 
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
@@ -68,7 +60,7 @@ export class KeyPanel {
 
     panel.hidden = name === "";
     part("body").hidden = part("writes").hidden = true;
-    setText(part("name"), escapeControls(clientName(name)));
+    setText(part("name"), displayName(name));
     setText(part("facts"), "");
     setText(part("time"), "");
     panel.focus(); // also scrolls it into view

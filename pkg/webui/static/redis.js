@@ -8,12 +8,6 @@ const elementNouns = { list: "element", hash: "field", set: "member", zset: "mem
 
 export const elementNoun = (type) => elementNouns[type] ?? "entry";
 
-// databasePrefix returns what precedes the names of a database's keys in the map.
-export const databasePrefix = (database) => (Number(database) ? `understudy-redis/db${database}/key/` : "");
-
-// clientName returns the name by which Redis clients know a stored key.
-export const clientName = (key) => key.replace(/^understudy-redis\/db\d+\/key\/(?=.)/s, "");
-
 // describeLength returns a text such as "12 fields", or "" if the collection is unreadable.
 export function describeLength({ type, length = 0 }) {
   if (type === "stream") return pluralize(length, "entry", "entries");

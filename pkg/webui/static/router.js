@@ -30,6 +30,7 @@ export function startRouter(onChange) {
     onChange();
   }
 
+  history.scrollRestoration = "manual"; // The browser would override the key list's own; see ListPosition.
   addEventListener("hashchange", navigate);
   navigate();
 }
