@@ -60,7 +60,7 @@ func TestNotices_RequireLicenseInModuleRoot(t *testing.T) {
 // Each platform links another module without a license.
 func TestBuild_FailsWithoutLicense(t *testing.T) {
 	testsize.FullOnly(t)
-	files := map[string]string{"LICENSE": "ours", "go.mod": "module ours\ngo 1.26\n"}
+	files := map[string]string{"LICENSE": "ours", "go.mod": "module ours\ngo 1.27\n"}
 	for _, goos := range []string{"linux", "darwin"} {
 		module := goos + ".example"
 		files["go.mod"] += "require " + module + " v1.0.0\nreplace " + module + " => ./" + goos + "\n"

@@ -25,7 +25,6 @@ func TestLibrary_LinksFewModules(t *testing.T) {
 
 	allowed := []string{
 		"github.com/cespare/xxhash/v2",
-		"github.com/go-json-experiment/json",
 		"github.com/mattn/go-colorable",
 		"github.com/mattn/go-isatty",
 		"github.com/rs/zerolog",

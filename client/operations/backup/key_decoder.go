@@ -7,7 +7,7 @@ import (
 	"errors"
 	"strconv"
 
-	"github.com/go-json-experiment/json/jsontext"
+	"encoding/json/jsontext"
 
 	"understudy.example/pkg/kv"
 )

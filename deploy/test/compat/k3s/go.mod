@@ -1,6 +1,6 @@
 module understudy.example/deploy/test/compat/k3s
 
-go 1.26.0
+go 1.27.0
 
 require github.com/k3s-io/kine v0.14.12
 

@@ -1,6 +1,6 @@
 module understudy.example/deploy/test/compat/store
 
-go 1.26.0
+go 1.27.0
 
 replace go.etcd.io/etcd/server/v3 => ./etcd
 
