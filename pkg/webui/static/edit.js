@@ -112,7 +112,7 @@ function openEditor(map, readKey, shown, onDone) {
     } else if (latest && stillOpen) {
       expected = { key, revision: latest.revision };
       if (latest.revision === "0") {
-        setStatus("Not saved: the key was deleted in the meantime.", "Recreate");
+        setStatus("Not saved: the key no longer exists.", "Recreate");
       } else {
         setStatus(
           `Not saved: the key was written at revision ${latest.revision}, and its value is now: ${shortPreview(latest)}`,
@@ -141,7 +141,7 @@ export function deleteKey(map, key, shown, onDone) {
       await write("DELETE", map, key, { revision: shown.revision })
         .catch((e) => {
           throw e.code === "precondition_failed"
-            ? rejection("the key was written or deleted in the meantime. Review it and retry.")
+            ? rejection("the key has changed or no longer exists. Review it and retry.")
             : e;
         })
         .finally(onDone);
