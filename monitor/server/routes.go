@@ -191,6 +191,7 @@ func (a *api) visibleMap(name string) (wire.MapStatus, error) {
 func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 	status := a.status()
 	if status.Leader != a.Process.Name && status.Leader != "" && r.Header.Get(wire.HeaderForwarded) == "" {
+		w.Header().Set(webui.HeaderViaMonitor, a.Process.Name)
 		a.membership.AtLeader(http.HandlerFunc(a.uiStatus)).ServeHTTP(w, r)
 		return
 	}

@@ -21,6 +21,10 @@ const (
 	PathView = "/page/view" // GET → [View]
 )
 
+// HeaderViaMonitor names the follower that has relayed the leader's response to [PathView]. The page needs it to tell
+// which monitor it has lost.
+const HeaderViaMonitor = "Understudy-Via-Monitor"
+
 // PathData serves uiserver.Data. The "map", "db", "prefix", "delimiter" and "after" parameters select the key list. "key"
 // is the open key, and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText, and
 // only "prefix" is relative to the Redis database. The server chooses "db" and "delimiter" if they are empty. With

@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -290,6 +292,21 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	f.kill("m1")
 	b.await("#lost", "The monitor m1 is down")
 	require.Equal(t, "Open the web UI at: app2", b.text("#lost-links"))
+}
+
+// A follower relays the leader's status, which must not make the banner blame the leader.
+func TestWebUI_NamesLostFollower(t *testing.T) {
+	f := startSerialCluster(t, unencrypted, threeMonitors)
+	leader, followers := f.leader()
+	follower := fmt.Sprint("m", 1+slices.Index(f.MonitorURLs(), followers[0]))
+	b := openTab(t, followers[0])
+	b.await("#health", "Cluster is healthy")
+
+	f.kill(follower)
+	b.await("#lost", "is down")
+	require.Contains(t, b.text("#lost-text"), "The monitor "+follower+" is down")
+	require.Contains(t, b.text("#lost-links"), leader)
+	require.NotContains(t, b.text("#lost-links"), follower)
 }
 
 // requireLocalDates checks the time of an event in a time zone whose date differs from UTC's.

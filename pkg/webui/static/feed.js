@@ -39,9 +39,11 @@ export function subscribe(handlers) {
     if (failures) connect(); // An event stream has no timeout, and hangs if its server has lost power.
     failures = 0;
 
-    // A node relays the status that a monitor reports.
+    // Nodes and followers relay the status that the leader reports.
     const { body: status, headers } = response;
-    handlers.onStatus({ ...status, viaNode: headers.get("Understudy-Node") });
+    const viaNode = headers.get("Understudy-Node");
+    const serverName = viaNode ?? headers.get("Understudy-Via-Monitor") ?? status.reporter;
+    handlers.onStatus({ ...status, server: { name: serverName, isMonitor: !viaNode } });
   }
 
   function connect() {

@@ -8,11 +8,9 @@ const byId = (id) => document.getElementById(id);
 // renderOutage shows the banner. status is the last known one, if any. rejection is the server's reason, if it has responded.
 export function renderOutage(status, rejection) {
   const monitors = (status?.monitors ?? []).map((m) => ({ ...m, isMonitor: true, isUp: m.reachable }));
-  const nodes = (status?.nodes ?? []).map((n) => ({ ...n, isUp: Boolean(n.activity) }));
+  const nodes = (status?.nodes ?? []).map((n) => ({ ...n, isMonitor: false, isUp: Boolean(n.activity) }));
   const processes = isDirect ? [...monitors, ...nodes] : [];
-  const server = processes.find((p) =>
-    p.isMonitor ? !status.viaNode && p.name === status.reporter : p.name === status.viaNode,
-  );
+  const server = processes.find((p) => p.name === status.server.name && p.isMonitor === status.server.isMonitor);
 
   if (rejection) setText(byId("lost-text"), `${location.host} cannot report the cluster status: ${rejection}.`);
   else byId("lost-text").replaceChildren(...describeSilence(server, monitors.length));
