@@ -1,13 +1,13 @@
 // Conversions between the forms of a key's name:
 //
-//   - Key text is what the server and the URL use: the name itself, or "base64:" and base64url. See kv.KeyText.
+//   - Key text is what the server and the URL use. It and bytes are described in key-text.js.
 //   - The escaped form is what users read and type. As in redis-cli, a backslash begins an escape, so no two names
 //     have the same form. Unlike there, printable UTF-8 is left alone.
-//   - Bytes, used only in this module, are a string with one character for each byte.
 //
 // A stored key of Redis databases 1 to 15 also begins with a prefix, which users never see or type.
 
 import { el } from "./dom.js";
+import { decodeUTF8, encodeUTF8, toBytes, toKeyText } from "./key-text.js";
 import { rejection } from "./values.js";
 
 const maxKeyBytes = 8192; // kv.MaxKey
@@ -26,31 +26,6 @@ const nonPlainPattern = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-
 // A name of more than maxShortLength characters is shortened in the middle, because names often differ at the end.
 const maxShortLength = 80;
 const tailLength = 16;
-
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-
-const encodeUTF8 = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
-
-// decodeUTF8 returns undefined if bytes are not UTF-8.
-function decodeUTF8(bytes) {
-  try {
-    return decoder.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)));
-  } catch {
-    return undefined;
-  }
-}
-
-// toBytes takes malformed base64 literally. It can only come from an edited URL, and the server rejects it.
-function toBytes(keyText) {
-  if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(keyText)) return encodeUTF8(keyText);
-  return atob(keyText.slice("base64:".length).replaceAll("-", "+").replaceAll("_", "/"));
-}
-
-function toKeyText(bytes) {
-  const text = decodeUTF8(bytes);
-  if (text !== undefined && !text.startsWith("base64:")) return text;
-  return `base64:${btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`;
-}
 
 const escapeByte = (byte) => escapes[byte] ?? `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`;
 

@@ -1,5 +1,7 @@
 // Formatting of keys and values for display and for URLs.
 
+import { base64Key, isMalformed, toBytes } from "./key-text.js";
+
 // escapeControls escapes invisible and bidirectional control characters.
 export const escapeControls = (text) =>
   text.replace(
@@ -52,14 +54,6 @@ export function formatDuration(seconds) {
         .join(" ");
 }
 
-// base64Key returns the form of a key that consists only of letters, digits, ":", "-" and "_".
-function base64Key(key) {
-  if (key.startsWith("base64:")) return key;
-
-  const bytes = Array.from(new TextEncoder().encode(key), (byte) => String.fromCharCode(byte)).join("");
-  return `base64:${btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`;
-}
-
 // shellQuote returns text as one word of a POSIX shell.
 const shellQuote = (text) => (/^[\w:/.-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
@@ -83,20 +77,12 @@ export function dataPath(query) {
   return `/page/data?${params}`;
 }
 
-// keyPath returns the path of a key. A binary key is encoded as "base64:" followed by base64url.
+// keyPath returns the path of the key with that key text.
 export function keyPath(map, key) {
-  let escaped = encodeURIComponent(key.toWellFormed());
-  if (key.startsWith("base64:")) {
-    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) {
-      throw rejection('"base64:" must be followed by unpadded base64url');
-    }
-    escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(
-      /./gs,
-      (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`,
-    );
-  }
+  if (isMalformed(key)) throw rejection('"base64:" must be followed by unpadded base64url');
 
-  if (/^(\.|%2e){1,2}$/.test(escaped)) {
+  const escaped = toBytes(key).replace(/[^\w.~-]/g, (byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
+  if (escaped === "." || escaped === "..") {
     throw rejection("a browser cannot address this key by URL: use the command line");
   }
   return `/v1/maps/${encodeURIComponent(map)}/kv/${escaped}`;
