@@ -52,11 +52,6 @@ func (s *Sockets) describeAccess() wire.ProxyAccess {
 	} else {
 		a.Socket = s.Clients[0].Address
 	}
-	if a.HasPassword {
-		a.PasswordFile, _ = filepath.Abs(s.PasswordFile) // Without the file, the suggested command prompts.
-	}
-
-	a.DropUnsafe()
 	return a
 }
 

@@ -51,7 +51,7 @@ func TestWebUI_ShowsApplications(t *testing.T) {
 	require.NoError(t, err)
 	b.await("#applications td.errors", "WRONGTYPE 1")
 	require.Regexp(t, `^127\.0\.0\.1\s+port `+port+`, user shop\s+running\s+1\s+[\d.]+\s`, b.text("#applications tbody"))
-	require.Contains(t, b.text("#applications dl"), "redis-cli -p "+port+" slowlog get")
+	require.Contains(t, b.text("#applications dl"), "redis-cli -p "+port+" --askpass slowlog get")
 	b.auditEverywhere("applications-one")
 
 	b.click("Browse keys of shop")
@@ -77,8 +77,8 @@ func TestWebUI_FollowsProxiesStartedByHand(t *testing.T) {
 	f := startSerialCluster(t, func(_ *fixture, o *cluster.Options) { o.Secure = false })
 
 	const password = "a-password-for-the-test"
-	passwordFile := filepath.Join(t.TempDir(), `<img src=x>  '$(exit 1)" password`)
-	require.NoError(t, os.WriteFile(passwordFile, []byte(password+"\r\n\n"), 0o600))
+	passwordFile := filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(passwordFile, []byte(password), 0o600))
 
 	ports := map[string]string{}
 	for name, flags := range map[string][]string{"guarded": {"--local-password-file", passwordFile}, "restarted": nil, "stopped": nil} {
@@ -97,7 +97,9 @@ func TestWebUI_FollowsProxiesStartedByHand(t *testing.T) {
 
 	// Each suggested command reaches the proxy that its heading names.
 	shell := func(command string) string {
-		output, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput()
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
+		cmd.Stdin = strings.NewReader(password + "\n") // for --askpass
+		output, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s: %s", command, output)
 		return string(output)
 	}
@@ -111,6 +113,7 @@ func TestWebUI_FollowsProxiesStartedByHand(t *testing.T) {
 		require.Contains(t, shell(cli[name]+"info server"), "tcp_port:"+port)
 	}
 	require.NotContains(t, b.text("body"), password)
+	require.NotContains(t, b.text("body"), passwordFile)
 
 	require.NoError(t, f.Kill("stopped"))
 	require.NoError(t, f.Kill("restarted"))

@@ -39,7 +39,6 @@ func newProxies(
 // withoutLocations returns p without the paths and addresses that its commands would reveal.
 func withoutLocations(p wire.ProxyActivity) wire.ProxyActivity {
 	p.Access.Socket = ""
-	p.Access.PasswordFile = ""
 	if p.Access.IP.IsValid() && !p.Access.IP.IsLoopback() {
 		p.Traffic = nil // The port alone could lead to another proxy.
 	}
@@ -103,12 +102,8 @@ func redisCLI(p wire.ProxyActivity) string {
 	cli += fmt.Sprint(" -p ", p.Traffic.Port)
 
 	// A proxy of 0.12.0 reports only its port. With a login file, it has a password by default.
-	mayHavePassword := a.HasPassword || (!a.IP.IsValid() && p.User != protocol.RootUser)
-	switch {
-	case a.PasswordFile != "": // The file may have several passwords, blank lines and carriage returns.
-		return "REDISCLI_AUTH=$(grep -Eom1 '[[:graph:]]+' " + flags.ShellQuote(a.PasswordFile) + ") " + cli
-	case mayHavePassword:
-		return cli + " --askpass"
+	if a.HasPassword || (!a.IP.IsValid() && p.User != protocol.RootUser) {
+		cli += " --askpass"
 	}
 	return cli
 }

@@ -3,11 +3,10 @@ package wire
 import (
 	"maps"
 	"net/netip"
-	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -26,8 +25,6 @@ const (
 	MaxTopCommands = 5
 	// MaxCommandRate limits [ProxyTraffic.CommandsPerSecond].
 	MaxCommandRate = 1e9
-	// maxAccessPath limits the paths in a [ProxyAccess], in bytes. Even if JSON escapes each byte, a report stays valid.
-	maxAccessPath = 255
 )
 
 // ProxyReport describes a local proxy's Redis clients. Any user can forge one, so no finding may depend on it.
@@ -38,15 +35,19 @@ type ProxyReport struct {
 	Access  ProxyAccess    `json:"access,omitzero"`
 }
 
-// ProxyAccess describes how redis-cli connects to a proxy on that proxy's machine. It contains no password. A proxy of
-// 0.12.0 sends none.
+// ProxyAccess describes how redis-cli connects to a proxy on that proxy's machine. A proxy of 0.12.0 sends none.
+//
+// It does not name the password file, because a forged report could then make an administrator's command send any file
+// to the forger's port.
 type ProxyAccess struct {
-	Service      string     `json:"service,omitempty"` // the name for understudy redis cli, if the proxy is installed
-	IP           netip.Addr `json:"ip,omitzero"`       // belongs to [ProxyTraffic.Port]
-	Socket       string     `json:"socket,omitempty"`  // the path of a Unix socket, if there is no port
-	HasPassword  bool       `json:"has_password,omitempty"`
-	PasswordFile string     `json:"password_file,omitempty"`
+	Service     string     `json:"service,omitempty"` // the name for understudy redis cli, if the proxy is installed
+	IP          netip.Addr `json:"ip,omitzero"`       // belongs to [ProxyTraffic.Port]
+	Socket      string     `json:"socket,omitempty"`  // the path of a Unix socket, if there is no port
+	HasPassword bool       `json:"has_password,omitempty"`
 }
+
+// plainSocketPath matches the absolute paths that fit a socket address and that no shell needs quoted.
+var plainSocketPath = regexp.MustCompile(`^/[\w@%+:,./-]{1,106}$`)
 
 // DropUnsafe clears the fields that must not become part of a command that an administrator runs.
 func (a *ProxyAccess) DropUnsafe() {
@@ -56,20 +57,9 @@ func (a *ProxyAccess) DropUnsafe() {
 	if a.IP.Zone() != "" { // A zone can be any text.
 		a.IP = netip.Addr{}
 	}
-	if !isPrintablePath(a.Socket) {
+	if !plainSocketPath.MatchString(a.Socket) {
 		a.Socket = ""
 	}
-
-	// A forged report must not make the command send a file's contents to another host.
-	if !isPrintablePath(a.PasswordFile) || !a.IP.IsLoopback() {
-		a.PasswordFile = ""
-	}
-}
-
-// isPrintablePath reports whether name is an absolute path that a page shows exactly as a shell would receive it.
-func isPrintablePath(name string) bool {
-	isHidden := func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
-	return path.IsAbs(name) && len(name) <= maxAccessPath && !strings.ContainsFunc(name, isHidden)
 }
 
 // ProxyTraffic holds a proxy's own figures. It contains no keys or values.
