@@ -80,7 +80,7 @@ func TestLockAndOnRole_ValidateArguments(t *testing.T) {
 		"lock x --hold 744h -- true":           "",
 		"lock x --hold 744h1s -- true":         "up to 744h",
 		"lock x --wait 0 -- true":              "",
-		"lock x --wait 30 -- true":             "missing unit",
+		"lock x --wait 30 -- true":             `duration like "30s"`,
 		"lock x --wait 1ns --skip -- true":     "",
 		"lock x --wait 0 --skip -- true":       "",
 		"node on-role a --skip -- true":        "unknown flag",

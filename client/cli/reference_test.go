@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/pkg/sys/flags"
 )
 
 var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli.md")
@@ -52,6 +53,7 @@ For reads, writes, ~status~ and ~health~, ~--monitor~ also accepts a node's addr
 func reference() string {
 	var page strings.Builder
 	root := new(framework.Invocation).NewRoot(Commands(), "understudy", noEnv)
+	framework.Walk(root, func(c *cobra.Command) { flags.HideBoolValues(c.LocalFlags()) })
 	page.WriteString(strings.ReplaceAll(referenceIntroduction, "~", "`"))
 	fmt.Fprintf(&page, "\n```text\n%s```\n", root.PersistentFlags().FlagUsages())
 	describe := func(c *cobra.Command) {

@@ -140,6 +140,8 @@ func setHelp(root *cobra.Command, text string) {
 		if c == root {
 			fmt.Fprint(c.OutOrStdout(), text)
 		} else {
+			flags.HideBoolValues(c.LocalFlags())
+			flags.HideBoolValues(c.InheritedFlags())
 			commandHelp(c, words)
 		}
 	})

@@ -142,3 +142,12 @@ func TestDistance(t *testing.T) {
 		require.Equal(t, tt.want, distance(tt.a, tt.b), "%s %s", tt.a, tt.b)
 	}
 }
+
+func TestHideBoolValues_ShowsOnlyNameAndDefault(t *testing.T) {
+	fs := NewGroup("Switches")
+	fs.Bool("off", false, "first")
+	fs.Bool("on", true, "second")
+
+	HideBoolValues(fs)
+	require.Equal(t, "      --off   first\n      --on    second (default true)\n", fs.FlagUsages())
+}
