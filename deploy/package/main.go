@@ -153,7 +153,7 @@ func (o options) build(ctx context.Context) (files []string, err error) {
 }
 
 // nfpm is the tool that builds Debian packages. It is invoked with go run to keep it out of go.mod.
-const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2"
+const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1"
 
 // writeDebian writes t as a Debian package.
 func (o options) writeDebian(ctx context.Context, file string, t tree, arch string, modTime time.Time) error {
