@@ -129,7 +129,7 @@ func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 		c.Do("SET a 1", "SET b 1", "DBSIZE")
 
 		require.ElementsMatch(f.T, []string{
-			"lcs UNSUPPORTED", "unknown ERR", "incr ERR", "eval ERR",
+			"lcs UNSUPPORTED", "unknown ERR", "incr ERR", "eval other",
 			"set UNAVAILABLE", "set UNAVAILABLE", "dbsize UNAVAILABLE",
 		}, f.Rejections())
 		require.EqualValues(f.T, 7, f.Commands.Load())
