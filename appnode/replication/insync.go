@@ -31,7 +31,7 @@ import (
 // version. Requests cannot be withdrawn. To abandon one, the primary sends a competing request at the same version. It
 // cannot know which will win, so every standby added by any of them stays in the maximal set.
 //
-// As with all [Primary] methods, the caller must serialize calls. See "Changing the in-sync set" in docs/protocol.md.
+// As with all [Primary] methods, the caller must serialize calls. See "Changing the in-sync set" in PROTOCOL.md.
 
 // changeRequest summarizes the in-sync set changes that the primary has requested at one version. Their outcome is
 // unknown until a configuration with a higher version arrives.

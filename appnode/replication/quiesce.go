@@ -11,7 +11,7 @@ import (
 // in-flight writes, so that none has an unknown outcome when the monitor promotes the successor.
 //
 // Safety does not depend on quiescing. The primary may resume at any time, even while the promotion is in progress,
-// because the successor leaves this epoch before it starts serving. See "Switchover" in docs/protocol.md.
+// because the successor leaves this epoch before it starts serving. See "Switchover" in PROTOCOL.md.
 type quiesce struct {
 	successor protocol.UUID // empty unless quiesced
 	since     time.Time

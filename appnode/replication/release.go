@@ -31,7 +31,7 @@ type StrayReplica struct {
 
 // CheckRelease returns nil if the primary has confirmed that enough other replicas exist, and otherwise an error
 // explaining why this replica must be kept. The configuration alone cannot prove this, because its in-sync set still
-// lists replicas on machines that were lost simultaneously. See "Deleting stray replicas" in docs/protocol.md.
+// lists replicas on machines that were lost simultaneously. See "Deleting stray replicas" in PROTOCOL.md.
 func (s StrayReplica) CheckRelease(c Confirmation) error {
 	switch version := s.Config.Version; {
 	case s.Config.WantsReplica(s.UUID):

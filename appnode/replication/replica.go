@@ -2,7 +2,7 @@
 // serve a read, follow a primary or become the primary. The package performs no I/O and never reads the clock. Its
 // caller, appnode/internal/replica, feeds it events and executes the resulting effects.
 //
-// Read docs/protocol.md first, then the files in this order:
+// Read PROTOCOL.md first, then the files in this order:
 //   - replica.go: [Replica] applies configurations and changes roles.
 //   - primary.go: [Primary] commits writes and confirms reads.
 //   - insync.go: the primary adds and removes in-sync standbys. peer.go tracks their progress.
@@ -175,7 +175,7 @@ const (
 // A single-step change would be unsafe. A goroutine of the old role could append a record after the new role had read
 // the end of the journal. A standby's handshake could advertise records that a power loss then destroys. And after a
 // crash, the replica would have forgotten the new epoch and could follow the deposed primary again. See
-// "Persistent state" and "Changing the primary" in docs/protocol.md.
+// "Persistent state" and "Changing the primary" in PROTOCOL.md.
 //
 // Replica has no locks or goroutines. The caller must serialize all calls, including those to its [Primary]. Each call
 // handles one event and queues effects, which the caller retrieves with [Replica.Effects] and may copy and execute

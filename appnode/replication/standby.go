@@ -54,7 +54,7 @@ type HelloResponse struct {
 // committed, but share sequence numbers with records that were. Each connection therefore starts with a handshake that
 // finds the journals' common prefix, and the standby truncates the divergent tail before acknowledging anything. A
 // handshake response on an older connection is rejected, because it could truncate records acknowledged since. See
-// "Rejoining" in docs/protocol.md.
+// "Rejoining" in PROTOCOL.md.
 type standbyState struct {
 	conn          ConnID // latest connection, or 0
 	handshakeDone bool   // the primary accepted the handshake on conn

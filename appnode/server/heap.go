@@ -15,7 +15,7 @@ import (
 )
 
 // This file handles the two kinds of memory that the budgets do not bound: more than one old state, and the gaps between
-// entries. See "Old states and fragmentation" in docs/protocol.md.
+// entries. See "Old states and fragmentation" in PROTOCOL.md.
 
 // These are divisors of the heap's limit.
 const (

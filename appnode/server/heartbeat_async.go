@@ -23,7 +23,7 @@ import (
 // The loop also sends a heartbeat on request, or if the monitor has closed the connection, so a restarted monitor hears
 // from an asynchronous standby as soon as from any other node.
 //
-// See "Asynchronous standbys" in docs/protocol.md.
+// See "Asynchronous standbys" in PROTOCOL.md.
 
 // canSkipHeartbeat reports whether a periodic heartbeat can be suppressed. last is the previous exchange with the
 // monitor, or nil if it failed or was rejected.

@@ -53,7 +53,7 @@ const (
 // for them before the next round. The mutex guards the results and is never held during a request or a call into a
 // replica, so heartbeats, which read the results, never block on a peer. All other methods are safe for concurrent use.
 //
-// See "Degraded primaries" in docs/protocol.md.
+// See "Degraded primaries" in PROTOCOL.md.
 type peerWatcher struct {
 	registry *registryCache
 	monitors *monitorList

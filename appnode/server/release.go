@@ -33,7 +33,7 @@ import (
 //
 // Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not keep the manager from
 // opening replicas. The rules are implemented by [replication.StrayReplica]. See "Deleting stray replicas" in
-// docs/protocol.md.
+// PROTOCOL.md.
 
 const (
 	// confirmInterval is the minimum interval between rounds of confirmation requests.

@@ -1,4 +1,4 @@
-# The chart's guide is docs/kubernetes.md.
+# The chart's guide is deploy/helm/README.md.
 
 # A parent chart's global values replace these.
 global:
@@ -13,7 +13,7 @@ global:
     openshift:
       # -- "force" omits runAsUser, runAsGroup and fsGroup, so that OpenShift assigns them. "auto" detects OpenShift.
       adaptSecurityContext: disabled
-# -- Selects the default StorageClass despite a global one. See docs/kubernetes.md#use-as-a-subchart.
+# -- Selects the default StorageClass despite a global one. See deploy/helm/README.md#use-as-a-subchart.
 ignoreGlobalStorageClass: false
 
 # -- Added to every object and pod, but not to selectors or volumes. More specific values override them.

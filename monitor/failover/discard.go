@@ -12,7 +12,7 @@ import (
 // loss of writes that existed only on lost nodes, but a running node outside the in-sync set may have them too: an
 // asynchronous standby, a lagging standby, or a spare with a stray replica. Discarding those writes is a separate
 // decision, so the request must list each such node in [AdminRequest.Discard]. See "Forced failover" in
-// docs/protocol.md.
+// PROTOCOL.md.
 
 // checkDiscard returns an error if names contains an unknown node, or if the liveness of an unlisted node is still
 // unknown. The latter lasts until the node reports or is declared dead, which can take 10 s for an asynchronous

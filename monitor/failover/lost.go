@@ -13,7 +13,7 @@ import (
 // A map is lost if its primary cannot serve and no in-sync replica can take over. A restore requires a primary, so it
 // starts with a forced failover of each lost map. This differs from an ordinary forced failover in two ways: the
 // monitor chooses the target, and because the restore also overwrites the target's keys, the request must list every
-// running node that has any record of the map. See "Restores" in docs/protocol.md.
+// running node that has any record of the map. See "Restores" in PROTOCOL.md.
 
 // IsLost reports whether the map can regain a primary only through a node's return or a forced failover.
 func (m *Monitor) IsLost(id protocol.MapID, now time.Time) bool { return m.facts(id, now).isLost() }

@@ -12,7 +12,7 @@ import (
 // This file decides where the primaries of healthy maps belong. Three or more nodes spread them. A pair keeps them all
 // on the primary of the default map, because both of its nodes apply every write anyway, and its operator expects one
 // primary and one standby. The default map follows no other map, so maps cannot chase each other. See "Pairs" in
-// docs/protocol.md.
+// PROTOCOL.md.
 
 // IsPair reports whether the cluster consists of two nodes that both hold every map. Nodes that are down or in
 // maintenance count, so that a cluster of three does not move all its load to one node when it loses another.

@@ -22,7 +22,7 @@ import (
 // deferralTimeout after the first request. Each monitor keeps its own timer: a new leader needs the full time for its
 // own checks, and a re-elected leader resumes where it left off.
 //
-// A deferral only delays a request, so it cannot lose a write. See "Deferred removal" in docs/protocol.md.
+// A deferral only delays a request, so it cannot lose a write. See "Deferred removal" in PROTOCOL.md.
 
 const (
 	// deferralTimeout bounds the deferral of a removal. It covers the wait for the next reachability check, plus

@@ -19,7 +19,7 @@ import (
 //  2. A registry that contains this event also contains every command committed before the report. If the node is still
 //     ahead, the leader sets the flag.
 //
-// See "Stale registry detection" in docs/protocol.md.
+// See "Stale registry detection" in PROTOCOL.md.
 
 // errStaleRegistry is the reason reported while the registry is flagged as stale and no reporting node is ahead of it.
 var errStaleRegistry = staleRegistryReason("a node has seen a newer registry")

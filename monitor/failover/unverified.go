@@ -19,7 +19,7 @@ import (
 //     machine to boot would be promoted before the second one reports.
 //
 // One comparison suffices if at most one disk is faulty. The wait is bounded by ForcedFailoverDelay, because the other
-// machine may never return. See "Restarted replicas" in docs/protocol.md.
+// machine may never return. See "Restarted replicas" in PROTOCOL.md.
 
 // isUnverified reports whether the node's replica must be compared before it is promoted. An empty one must, even
 // without the flag: a disk that was rolled back to before the replica's creation reports nothing about the map.

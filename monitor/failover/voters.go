@@ -46,7 +46,7 @@ func (v Voter) CheckDisk() error {
 	return nil
 }
 
-// Voters is the set of voting monitors. See "Monitor disk stalls" in docs/protocol.md.
+// Voters is the set of voting monitors. See "Monitor disk stalls" in PROTOCOL.md.
 type Voters []Voter
 
 // ShouldIsolate reports whether the leader must close its Raft connections, so that the other voters elect a new
@@ -102,7 +102,7 @@ func (v Voters) CheckCanCommit(leader string) error {
 // CheckAddition rejects a monitor with a new name unless every voter is responding and has the given log entry. wait
 // reports whether retrying can help. A voter does not vote for a monitor that is missing from its own log, so if it
 // misses membership changes, a quorum can be running and still fail to elect a leader. See "Adding a monitor" in
-// docs/protocol.md.
+// PROTOCOL.md.
 func (v Voters) CheckAddition(name string, index uint64) (wait bool, err error) {
 	var down, behind []string
 	for _, voter := range v {

@@ -4,7 +4,7 @@
 // performs no I/O and never reads the clock.
 //
 // Start with [Rules] in rules.go, which enforces safety. [Voter] in voter.go decides when to apply the rules. See
-// "Witness" in docs/protocol.md.
+// "Witness" in PROTOCOL.md.
 //
 // The package is part of the pure core, and may import only pkg/protocol and pkg/problem.
 package witness

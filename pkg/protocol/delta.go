@@ -33,7 +33,7 @@ type Delta[T any] struct {
 //
 // A DeltaCodec is scoped to its connection, so no process depends on state its peer held before a restart or a lost
 // message. Elements are compared by content rather than by version, because a rebuilt or restored registry can reuse a
-// version for a different configuration. See "Delta heartbeats" in docs/protocol.md.
+// version for a different configuration. See "Delta heartbeats" in PROTOCOL.md.
 type DeltaCodec[T any, P Element[T]] struct {
 	list  []T
 	count uint64 // number of deltas so far

@@ -16,7 +16,7 @@ import (
 //
 // A restart passes through every state since the latest snapshot. Those states may be much larger than the current one,
 // and other maps may have taken their memory since. A node has memory for one old state alongside its data, so only one
-// large map is loaded at a time. See "Restarts" in docs/protocol.md.
+// large map is loaded at a time. See "Restarts" in PROTOCOL.md.
 
 // copiesPerJournalByte is roughly how many bytes of a value can be copied in the time it takes to replay one byte of
 // small records.

@@ -23,7 +23,7 @@ import (
 
 // This file implements the chain topology, in which each standby receives records from the standby before it, its
 // predecessor. The primary then sends each record once instead of once per standby.
-// See docs/deployment.md#replication-topology.
+// See docs/installation.md#replication-topology.
 //
 // Only records travel along the chain. Each standby keeps its own stream to the primary for acknowledgements, confirms
 // and the commit seq, so the commit rules are the same as without a chain. If those were relayed too, one slow standby

@@ -62,7 +62,7 @@ type message struct {
 // There are no locks. The main goroutine owns this struct and alone reaps children and sends signals, so commandPID
 // cannot be recycled while it is set. A second goroutine only reads control messages into a channel.
 //
-// See docs/locks.md#lock-semantics for the user-facing behavior.
+// See client/README.md#lock-semantics for the user-facing behavior.
 type shim struct {
 	commandPID    int           // the command's main process; 0 once reaped
 	exitCode      int           // exit code of the main process, once reaped

@@ -138,7 +138,7 @@ func TestRealCompose_AppendsToLastFile(t *testing.T) {
 
 // Two services switch, and then go back as the guide says.
 func TestRealCompose_GuideRestoresOverride(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/compose.md")
+	guide, err := os.ReadFile("../../../docs/replace-redis.md")
 	require.NoError(t, err)
 	wayBack := regexp.MustCompile("sed -zi [^`]+").FindString(string(guide))
 

@@ -50,7 +50,7 @@ func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 
 	// The status is healthy without the backups' settings, so nothing else would remind the operator.
 	if j.plan.isReplacement && !j.plan.asyncStandby {
-		s.printf("a new machine also needs its proxies, alerts and backups: see /usr/share/understudy/docs/replace-machine.md")
+		s.printf("a new machine also needs its proxies, alerts and backups: see /usr/share/understudy/docs/disaster-recovery.md#replace-a-machine")
 	}
 	return nil
 }

@@ -104,7 +104,7 @@ func (s *session) deregister(ctx context.Context, o Options, archive string) err
 		return nil
 	case len(others) == 0:
 		return reject("this machine cannot leave, because %s is the cluster's only monitor: "+
-			"add another one first, see /usr/share/understudy/docs/deployment.md#multiple-monitors. %s", local.Name, abandonAdvice)
+			"add another one first, see /usr/share/understudy/docs/installation.md#multiple-monitors. %s", local.Name, abandonAdvice)
 	case reachable <= len(others)/2:
 		return reject("the monitors would have no quorum without %s: start the others first", local.Name)
 	case hasWitness && checkRedundancy(status) != nil && s.changes.isActive(ctx, unitName(kindMonitor)):

@@ -163,7 +163,7 @@ func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 		return reject("this machine is part of a cluster with a bucket, but its monitor has no data: " + lostMachineAdvice)
 	case hasPeers && ((!st.hasRegistry && !hasBucket) || addressChanged):
 		return reject("%s sets %s: multiple monitors must be configured manually, "+
-			"see /usr/share/understudy/docs/deployment.md#multiple-monitors",
+			"see /usr/share/understudy/docs/installation.md#multiple-monitors",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && !st.hasOrphanedRegistry() && o.Name != "" && o.Name != name:
 		return reject("this machine already runs monitor %s, which cannot be renamed: omit --name", name)

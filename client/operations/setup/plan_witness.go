@@ -58,7 +58,7 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 		return reject("this machine's monitor is not responding: start it with systemctl start understudy-monitor")
 	case isOnlyMonitor && len(localMonitor.status.Nodes) > 0:
 		return reject("this machine's monitor manages nodes on other machines, and init --bucket would add a node here: " +
-			"see /usr/share/understudy/docs/tiebreaker-bucket.md#migrate-to-a-bucket")
+			"see /usr/share/understudy/docs/installation.md#migrate-to-a-bucket")
 	}
 	return nil
 }

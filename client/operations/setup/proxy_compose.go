@@ -203,7 +203,7 @@ func (p *proxySession) writeRelayDocuments(ctx context.Context) error {
 	}
 	p.printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
 		"Keep the cluster's backups instead, as in /usr/share/understudy/docs/backup-restore.md")
-	p.printf("to keep the old Redis' data, copy it now, as in /usr/share/understudy/docs/compose.md. " +
+	p.printf("to keep the old Redis' data, copy it now, as in /usr/share/understudy/docs/replace-redis.md#docker-compose. " +
 		"Then start the project with your usual command and flags")
 	return nil
 }

@@ -36,7 +36,7 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 	}
 	if p.hasRelay() {
 		p.printf("a Compose project may still have the relay in its override, and the relay's container may still run: " +
-			"if so, remove both as in /usr/share/understudy/docs/compose.md#go-back-to-redis")
+			"if so, remove both as in /usr/share/understudy/docs/replace-redis.md#go-back-to-redis-in-compose")
 	}
 
 	// That job discards its errors, so the operator would learn of them only from a false alarm.

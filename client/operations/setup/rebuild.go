@@ -21,7 +21,7 @@ import (
 )
 
 // A new monitor rebuilds the registry from the nodes' heartbeats, and rejects the rebuild if acknowledged writes could
-// be lost. See "Registry rebuild" in docs/protocol.md. This file only requests the rebuild, and never forces it.
+// be lost. See "Registry rebuild" in PROTOCOL.md. This file only requests the rebuild, and never forces it.
 //
 // If the new monitor has the lost monitor's address, it receives the heartbeats directly. At a new address it does not.
 // Restarting each node with the new address would not work, because a restarted node forgets which other nodes exist.

@@ -13,7 +13,7 @@
 //
 // The caller must then apply the checks of any other leased read, which routing.Client.CachedTxn does. In particular, a
 // machine whose clock has stopped must not go back behind a revision that it has seen. See "Cached reads" in
-// docs/protocol.md.
+// PROTOCOL.md.
 //
 // entries.go stores the results, and housekeeping.go finds the table and renews the read lease.
 //

@@ -34,7 +34,7 @@ kind: PodMonitor
 metadata:
   {{- include "understudy.metadata" (dict "root" . "name" $name "labels" .Values.podMonitor.labels) | nindent 2 }}
 spec:
-  # Sidecars run in the applications' namespaces. docs/kubernetes.md shows their labels and port.
+  # Sidecars run in the applications' namespaces. deploy/helm/README.md shows their labels and port.
   namespaceSelector: {any: true}
   selector:
     matchLabels:

@@ -23,7 +23,7 @@
   {{- fail "backups are encrypted or not: set either backup.existingKeySecret or backup.unencrypted" }}
 {{- end }}
 {{- if and .Values.podMonitor.enabled (not .Values.podMonitor.existingSecret) }}
-  {{- fail "metrics require a login: set podMonitor.existingSecret as in docs/kubernetes.md#monitor" }}
+  {{- fail "metrics require a login: set podMonitor.existingSecret as in deploy/helm/README.md#monitor" }}
 {{- end }}
 
 {{- /* These labels and annotations would either break the chart or be overwritten. */}}
@@ -68,7 +68,7 @@
 {{- if and .Chart.IsRoot (lookup "v1" "Secret" .Release.Namespace "") }}
   {{- $secret := include "understudy.secretName" (list . .Values.existingSecret) }}
   {{- if not (lookup "v1" "Secret" .Release.Namespace $secret | dig "data" "secret" "") }}
-    {{- fail (printf "Secret %s with the key \"secret\" is missing: create it as in docs/kubernetes.md#install" $secret) }}
+    {{- fail (printf "Secret %s with the key \"secret\" is missing: create it as in deploy/helm/README.md#install" $secret) }}
   {{- end }}
   {{- range .Values.users }}
     {{- $secret := include "understudy.secretName" (list $ .existingSecret) }}
@@ -95,7 +95,7 @@
         {{- fail (printf "renaming %s would start an empty cluster: keep the former nameOverride and fullnameOverride" .metadata.name) }}
       {{- end }}
     {{- else if ne $installed (include "understudy.persistence" (list $ $component)) }}
-      {{- fail (printf "%s.persistence is fixed at %s: see docs/kubernetes.md#enlarge-the-volumes" $component $installed) }}
+      {{- fail (printf "%s.persistence is fixed at %s: see deploy/helm/README.md#enlarge-the-volumes" $component $installed) }}
     {{- end }}
   {{- end }}
 {{- end }}

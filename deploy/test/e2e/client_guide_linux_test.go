@@ -14,12 +14,12 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// This file runs the code blocks in docs/clients.md that need a Go toolchain.
+// This file runs the code blocks in client/README.md that need a Go toolchain.
 
 // clientGuideBlock returns the first code block in the client guide that contains text.
 func clientGuideBlock(t *testing.T, text string) string {
 	t.Helper()
-	return markdown.Containing(t, document(t, "docs/clients.md"), text)[0]
+	return markdown.Containing(t, document(t, "client/README.md"), text)[0]
 }
 
 // runScript runs a shell script in dir, and returns its output. The script must succeed.
@@ -58,7 +58,7 @@ func TestClientGuide_ImportsLibrary(t *testing.T) {
 	t.Parallel()
 	repository, err := filepath.Abs(root)
 	require.NoError(t, err)
-	workspace := regexp.MustCompile("`(go work use .*?)`").FindStringSubmatch(document(t, "docs/clients.md"))
+	workspace := regexp.MustCompile("`(go work use .*?)`").FindStringSubmatch(document(t, "client/README.md"))
 	require.NotNil(t, workspace)
 	const program = "package main\n\nimport _ \"understudy.example/pkg/understudy\"\n\nfunc main() {}\n"
 	const env = "export GOWORK= GOSUMDB=off\n" // The checksum database would require network access.

@@ -20,12 +20,29 @@ var (
 	unlinked     = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // characters omitted from anchors
 )
 
+// pagePath matches the path of a page from the repository's root. A bare DESIGN.md or README.md is that of its package.
+const pagePath = `\b(?P<page>(?:docs|pkg|client|appnode|monitor|deploy)/[\w/-]+\.md|PROTOCOL\.md)`
+
 // referencePatterns match references to a page, and optionally a heading, in messages and comments.
 var referencePatterns = []*regexp.Regexp{
-	regexp.MustCompile(`(?P<page>docs/[\w/-]+\.md)#?(?P<heading>[\w-]*)`),
-	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?P<page>docs/[\w/-]+\.md)`),
-	regexp.MustCompile(`"(?P<heading>[A-Z][\w ,'-]*)" in (?P<page>docs/[\w/-]+\.md)`),
-	regexp.MustCompile(`(?P<page>docs/[\w/-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
+	regexp.MustCompile(pagePath + `#?(?P<heading>[\w-]*)`),
+	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?:/usr/share/understudy/)?` + pagePath),
+	regexp.MustCompile(`"(?P<heading>[A-Z][\w ,'-]*)" in ` + pagePath),
+	regexp.MustCompile(pagePath + `, "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
+}
+
+// guidesBesideCode are the pages for users that are not in docs.
+var guidesBesideCode = []string{
+	"README.md", "client/README.md", "deploy/helm/README.md", "pkg/daemon/etcdapi/README.md", "pkg/understudy/README.md",
+	"pkg/understudy/examples/README.md",
+}
+
+// guides returns the paths of all pages for users, except the references.
+func guides(t *testing.T) []string {
+	t.Helper()
+	pages, err := fs.Glob(os.DirFS(root), "docs/*.md")
+	require.NoError(t, err)
+	return append(pages, guidesBesideCode...)
 }
 
 var sectionNumber = regexp.MustCompile(`(?m)^(#+ )\d+\. `)
@@ -52,9 +69,10 @@ func TestDocs_LinksResolve(t *testing.T) {
 // TestDocs_SourceReferencesResolve checks the pages and headings cited in messages and comments.
 func TestDocs_SourceReferencesResolve(t *testing.T) {
 	pages := repositoryFiles(t, ".md")
-	for file, text := range repositoryFiles(t, ".go", ".js", ".html", ".yaml", ".yml", ".sh", ".service", ".conf") {
+	for file, text := range repositoryFiles(t, ".go", ".js", ".html", ".yaml", ".yml", ".json", ".tpl", ".txt", ".sh",
+		".service", ".socket", ".timer", ".conf", ".env", "") {
 		for line := range strings.Lines(text) {
-			if !strings.Contains(line, "docs/") {
+			if !strings.Contains(line, ".md") {
 				continue // The patterns are too slow to run on every line.
 			}
 			for _, form := range referencePatterns {
@@ -109,7 +127,9 @@ func repositoryFiles(t *testing.T, extensions ...string) map[string]string {
 			return err
 		case d.IsDir() && path != root && strings.HasPrefix(d.Name(), "."):
 			return filepath.SkipDir
-		case d.IsDir() || !slices.Contains(extensions, filepath.Ext(path)):
+		case d.IsDir() && slices.Contains([]string{"bin", "dist"}, d.Name()): // build output
+			return filepath.SkipDir
+		case !d.Type().IsRegular() || !slices.Contains(extensions, filepath.Ext(path)):
 			return nil
 		}
 		text, err := os.ReadFile(path)
@@ -140,14 +160,8 @@ func TestCurlRecipes_AreBoundedAndSafeToRetry(t *testing.T) {
 	build.DependOnSources(t)
 	recipe := regexp.MustCompile(`\bcurl [^\x60\n]*https?://.*`)
 	timeout, write := regexp.MustCompile(` (-m|--max-time) [1-9]`), regexp.MustCompile(` -[XdT] `)
-	guides, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	require.NoError(t, err)
-	files := []string{"README.md", "pkg/understudy/examples/README.md"}
-	for _, guide := range guides {
-		files = append(files, "docs/"+filepath.Base(guide))
-	}
 	found := 0
-	for _, file := range files {
+	for _, file := range guides(t) {
 		text, err := os.ReadFile(filepath.Join(root, file))
 		require.NoError(t, err)
 		for _, command := range recipe.FindAllString(string(text), -1) {

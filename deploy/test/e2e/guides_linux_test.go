@@ -63,29 +63,34 @@ func TestGuides_CommandsSucceed(t *testing.T) {
 // stepBlocks returns the text of each step, and fails the test unless each step identifies one block.
 func stepBlocks(t *testing.T) (texts []string) {
 	t.Helper()
-	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	require.NoError(t, err)
 	remaining := map[string][]string{}
-	for _, path := range append(pages, filepath.Join(root, "README.md")) {
-		page := strings.TrimPrefix(path, root+"/")
-		for _, b := range markdown.Blocks(document(t, page)) {
-			isOutput, isTour := b.Language == "text" || b.Language == "toml", b.Language == "console" && page == "README.md"
-			if !isOutput && !isTour {
-				remaining[page] = append(remaining[page], b.Text)
-			}
-		}
-	}
 	for _, step := range guideSteps {
 		if step.page == "" {
 			texts = append(texts, step.do)
 			continue
 		}
+		if _, isRead := remaining[step.page]; !isRead {
+			remaining[step.page] = commandBlocks(t, step.page)
+		}
+
 		matches := func(text string) bool { return strings.Contains(text, step.contains) }
 		i := slices.IndexFunc(remaining[step.page], matches)
 		require.GreaterOrEqual(t, i, 0, "%s has no further block with %q", step.page, step.contains)
 		texts = append(texts, remaining[step.page][i])
 		remaining[step.page] = slices.Delete(remaining[step.page], i, i+1)
 		require.False(t, slices.ContainsFunc(remaining[step.page], matches), "%s has two blocks with %q", step.page, step.contains)
+	}
+	return texts
+}
+
+// commandBlocks returns the code blocks of a [document], except for output and the tour.
+func commandBlocks(t *testing.T, page string) (texts []string) {
+	t.Helper()
+	for _, b := range markdown.Blocks(document(t, page)) {
+		isTour := b.Language == "console" && (page == "README.md" || page == "docs/concepts.md")
+		if b.Language != "text" && b.Language != "toml" && !isTour {
+			texts = append(texts, b.Text)
+		}
 	}
 	return texts
 }

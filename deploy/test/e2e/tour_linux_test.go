@@ -28,7 +28,7 @@ import (
 // root is the repository's root directory.
 const root = "../../.."
 
-// The tour starts in README.md and continues in docs/getting-started.md. It has these kinds of code block:
+// The tour starts in README.md and continues in docs/concepts.md. It has these kinds of code block:
 //   - console: commands, each prefixed with "$ ", and their output;
 //   - text: an excerpt of the launcher's output after the most recent kill outside the optional step;
 //   - go: a file, named on the preceding line;
@@ -118,7 +118,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	readme := document(t, "README.md")
 	if testsize.Full() {
 		requireProgram(t, "curl")
-		readme += document(t, "docs/getting-started.md")
+		readme += document(t, "docs/concepts.md#Getting started")
 	}
 
 	before := entries(t)
@@ -189,13 +189,21 @@ func requireFixedPorts(t *testing.T) {
 	}
 }
 
-// document returns the contents of a repository file.
+// document returns a file of the repository. A name of the form PAGE#HEADING selects one top-level section.
 func document(t *testing.T, name string) string {
 	t.Helper()
 	build.DependOnSources(t)
+	name, heading, isSection := strings.Cut(name, "#")
 	text, err := os.ReadFile(filepath.Join(root, name))
 	require.NoError(t, err)
-	return string(text)
+	if !isSection {
+		return string(text)
+	}
+
+	_, section, found := strings.Cut(string(text), "\n## "+heading+"\n")
+	require.True(t, found, "%s has no section %q", name, heading)
+	section, _, _ = strings.Cut(section, "\n## ")
+	return section
 }
 
 func entries(t *testing.T) (names []string) {

@@ -1,3 +1,3 @@
 // Package kubernetes tests the Helm chart. chart_test.go lints and renders it. kubernetes_test.go follows
-// docs/kubernetes.md on a real cluster, which testbed.sh starts on this machine. See CONTRIBUTING.md for the command.
+// deploy/helm/README.md on a real cluster, which testbed.sh starts on this machine. See CONTRIBUTING.md for the command.
 package kubernetes

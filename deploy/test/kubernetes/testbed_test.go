@@ -139,7 +139,7 @@ func status(t *testing.T) (cluster wire.Cluster) {
 // guide returns the shell and YAML blocks directly below a heading of the guide. The test bed has no Go, so the CLI is prebuilt.
 func guide(t *testing.T, heading string) (blocks []string) {
 	t.Helper()
-	page, err := os.ReadFile(repository + "/docs/kubernetes.md")
+	page, err := os.ReadFile(repository + "/deploy/helm/README.md")
 	require.NoError(t, err)
 
 	for _, block := range markdown.Blocks(markdown.Section(t, string(page), heading)) {

@@ -26,7 +26,7 @@ switch_listed() {
 
   # The way back restores the file, and the old Redis.
   succeeds app1 "cd $1; docker kill $1-redis-1; file=\$(grep -l BEGIN *.yaml)
-    $(code_block docs/compose.md 'sed -zi' | sed 's/compose.override.yaml/$file/g')
+    $(code_block docs/replace-redis.md 'sed -zi' | sed 's/compose.override.yaml/$file/g')
     sha256sum --check sums; $3"
   await "$1 runs Redis again" on app1 "docker logs $1-redis-1 | grep 'Ready to accept connections'"
   succeeds app1 "docker rm --force $1-redis-1"

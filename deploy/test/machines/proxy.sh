@@ -288,9 +288,9 @@ rotate_named_password() {
 # The guides' commands for debugging, a full map and a stuck queue.
 inspect_data() {
   succeeds app1 'understudy redis cli shop -- rpush queue:default one two "$(printf %100000s)"'
-  expect 'Biggest +list found .*queue:default' app1 "$(code_block docs/debugging.md memkeys)"
-  expect '^cmdstat_rpush:calls=1,' app1 "$(code_block docs/debugging.md 'Ctrl-C' | grep -v Ctrl-C)"
-  expect '^OK$' app1 "$(code_block docs/debugging.md 'set timeout')"
+  expect 'Biggest +list found .*queue:default' app1 "$(code_block docs/redis.md memkeys)"
+  expect '^cmdstat_rpush:calls=1,' app1 "$(code_block docs/redis.md 'Ctrl-C' | grep -v Ctrl-C)"
+  expect '^OK$' app1 "$(code_block docs/redis.md 'set timeout')"
   expect '^3$' app1 "$(code_block docs/troubleshooting.md llen)"
   expect '^id=[0-9]+ ' app1 "$(code_block docs/troubleshooting.md 'client list')"
 }

@@ -191,9 +191,9 @@ add_second_application() {
   [ "$(ask app2 "$url" keys "'*'")" = invoice ] || fail "billing does not have a map of its own"
 }
 
-replacement_guide() { code_block docs/replace-machine.md "$1" | sed s/4GiB/1GiB/; }
+replacement_guide() { code_block docs/disaster-recovery.md "$1" | sed s/4GiB/1GiB/; }
 
-# replace_by_guide follows docs/replace-machine.md.
+# replace_by_guide follows docs/disaster-recovery.md.
 replace_by_guide() {
   local token
   step "a new machine at a new address replaces app1"

@@ -6,7 +6,7 @@ import (
 	"understudy.example/pkg/testkit/mutant"
 )
 
-// TestReadCacheMutants follows "Cached reads" in docs/protocol.md.
+// TestReadCacheMutants follows "Cached reads" in PROTOCOL.md.
 func TestReadCacheMutants(t *testing.T) {
 	const store = "./pkg/store"
 	caughtBy(t, store, "TestReplicas_AgreeOnRandomHistories",

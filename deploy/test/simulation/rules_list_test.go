@@ -11,9 +11,9 @@ import (
 	"understudy.example/monitor/failover"
 )
 
-// The rule table in docs/protocol.md is generated. Set UPDATE_RULES=1 to regenerate it.
+// The rule table in PROTOCOL.md is generated. Set UPDATE_RULES=1 to regenerate it.
 func TestRules_AreListedInDesignDoc(t *testing.T) {
-	const path = "../../../docs/protocol.md"
+	const path = "../../../PROTOCOL.md"
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
 	// Match the full header, because other tables precede this one.

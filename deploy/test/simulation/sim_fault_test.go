@@ -361,7 +361,7 @@ func (s *simulation) hasOtherReplica(u protocol.UUID) bool {
 }
 
 // tryRestore replaces n's directory with backup, unless that could lose writes by design (see "Replica identity" in
-// docs/protocol.md). A replica outside the in-sync set can always be restored. Otherwise the monitors must know of every
+// PROTOCOL.md). A replica outside the in-sync set can always be restored. Otherwise the monitors must know of every
 // acknowledged write, another replica must exist, and no old primary that is partitioned or still counts the dead process
 // may accept the node.
 func (s *simulation) tryRestore(n *node, backup *directory) bool {
@@ -836,7 +836,7 @@ func (s *simulation) restoreRegistry(snapshot registry.Registry) {
 
 // isDetectablyStale reports whether every replica that snapshot lists as in sync has stored a newer generation.
 // Otherwise the restore may be indistinguishable from a cluster-wide power loss (see "Changing the primary" in
-// docs/protocol.md).
+// PROTOCOL.md).
 func (s *simulation) isDetectablyStale(snapshot registry.Registry) bool {
 	for _, n := range s.machines() {
 		if d := n.dir; d != nil && snapshot.Maps[0].IsInSync(d.uuid) && snapshot.Generations.Contains(d.generation) {

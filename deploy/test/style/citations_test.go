@@ -20,13 +20,13 @@ var (
 	commentLineBreak = regexp.MustCompile(`\n\s*//\s*`)
 )
 
-// Comments cite a design document as in: see "Failover" and "Rejoining" in docs/protocol.md. A section's number tells the
+// Comments cite a design document as in: see "Failover" and "Rejoining" in PROTOCOL.md. A section's number tells the
 // reader nothing, and still looks right after the sections have been reordered.
 func TestCitations_NameExistingTitles(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 
-	for _, document := range []string{"docs/protocol.md", "pkg/kv/DESIGN.md"} {
+	for _, document := range []string{"PROTOCOL.md", "pkg/kv/DESIGN.md"} {
 		titles := readTitles(t, document)
 		name := regexp.QuoteMeta(document)
 		byTitle := regexp.MustCompile(`(?:"[^"]+"(?:, | and ))*"[^"]+" in ` + name)

@@ -48,7 +48,7 @@ func TestShowsSecret_TellsArgumentsFromEnvironment(t *testing.T) {
 
 // Every user of a host can read the arguments of its processes.
 func TestRecipes_KeepSecretsOutOfArguments(t *testing.T) {
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "pkg/understudy/examples/*.md"} {
+	for _, pattern := range []string{"*.md", "*/*.md", "*/*/*.md", "*/*/*/*.md"} {
 		paths, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
 		require.NotEmpty(t, paths, pattern)

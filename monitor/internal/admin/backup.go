@@ -129,7 +129,7 @@ func (r *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 }
 
 // beginRestore prepares a map to receive a backup, by creating a hidden map or starting a new epoch in an existing map
-// (see "Restores" in docs/protocol.md).
+// (see "Restores" in PROTOCOL.md).
 func beginRestore(ctx context.Context, req *request, msg wire.BeginRestore) (any, error) {
 	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
 		return nil, problem.Errorf(problem.BadRequest,

@@ -70,7 +70,7 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 }
 
 // rebuild rebuilds a lost or stale registry from the nodes' reports, and waits until all maps are serving
-// (see "Registry rebuild" in docs/protocol.md).
+// (see "Registry rebuild" in PROTOCOL.md).
 func rebuild(ctx context.Context, req *request, msg wire.RebuildRequest) (any, error) {
 	var cmd *registry.Rebuild
 	evidence, err := req.Coordinator.Evidence()

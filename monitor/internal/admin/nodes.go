@@ -62,7 +62,7 @@ func checkMinReplicas(reg registry.Registry, node string) error {
 
 // recordMove records that a node's data directory was moved to the node's current address. The monitor cannot
 // distinguish a moved directory from a clone, so an operator must confirm the move (see "Replica identity" in
-// docs/protocol.md).
+// PROTOCOL.md).
 func recordMove(ctx context.Context, req *request) (any, error) {
 	if req.queryFlag("confirm_stopped") {
 		return admitReplacement(ctx, req)

@@ -36,7 +36,7 @@ const (
 // write when a stalled leader queries it, and [failover.Voters.ShouldIsolate] decides based on the results.
 //
 // Isolation lasts until no write is stalled and Raft has stepped down, regardless of later responses from the peers.
-// Otherwise a heartbeat could disrupt their election. See "Monitor disk stalls" in docs/protocol.md.
+// Otherwise a heartbeat could disrupt their election. See "Monitor disk stalls" in PROTOCOL.md.
 func (m *Membership) watchStalls(ctx context.Context) {
 	logs := m.Store.logs
 	for {

@@ -188,7 +188,7 @@ func (c *Coordinator) transferLeadership(ctx context.Context, e failover.Effect)
 }
 
 // checkNodes checks that the nodes accept new connections. Heartbeats cannot show this, because they use an established
-// connection (see "Degraded primaries" in docs/protocol.md). With more than maxChecksPerRound nodes,
+// connection (see "Degraded primaries" in PROTOCOL.md). With more than maxChecksPerRound nodes,
 // each call resumes where the last one stopped.
 //
 // Only the leader acts on the results, but every monitor runs the checks because it needs such connections to forward

@@ -48,7 +48,7 @@ func (r Registry) Load() map[protocol.UUID]NodeLoad {
 	return loads
 }
 
-// CreateMap creates a map and selects its members and first primary from Nodes. See "Placement" in docs/protocol.md. For the
+// CreateMap creates a map and selects its members and first primary from Nodes. See "Placement" in PROTOCOL.md. For the
 // default map, which always exists, the command only clears a [BootstrapHold].
 type CreateMap struct {
 	Map  protocol.MapID `json:"map"` // chosen at random by the proposer

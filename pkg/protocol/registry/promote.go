@@ -14,7 +14,7 @@ import (
 // only be a member.
 //
 // The in-sync set is left unchanged, even for the replicas in Down, so the old primary remains eligible if the new one
-// fails before it starts serving. See "Failover" in docs/protocol.md.
+// fails before it starts serving. See "Failover" in PROTOCOL.md.
 type Promote struct {
 	Map     protocol.MapID              `json:"map"`
 	Version protocol.Version            `json:"version"` // expected configuration version
@@ -101,7 +101,7 @@ func (p Promote) HasAlternative(config protocol.MapConfig) bool {
 
 // ForcedFailover promotes a replica outside the in-sync set, losing every write that the replica is missing. It becomes
 // the only in-sync replica, because the others have a divergent history and must not be promoted later. Only an
-// operator can force a failover, and the reason is recorded in the history. See "Forced failover" in docs/protocol.md.
+// operator can force a failover, and the reason is recorded in the history. See "Forced failover" in PROTOCOL.md.
 type ForcedFailover struct {
 	Map     protocol.MapID              `json:"map"`
 	Version protocol.Version            `json:"version"` // expected configuration version

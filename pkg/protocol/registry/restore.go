@@ -12,7 +12,7 @@ import (
 
 // RaiseEpoch moves a map's current primary to a new epoch of at least Epoch. A restore derives its revisions from that
 // epoch, so a later forced failover continues above them even on a replica that missed the restore. See "Restores" in
-// docs/protocol.md.
+// PROTOCOL.md.
 type RaiseEpoch struct {
 	Map     protocol.MapID   `json:"map"`
 	Version protocol.Version `json:"version"`

@@ -35,7 +35,7 @@ const (
 //   - The disk is about to be needed, or another write has failed.
 //   - The previous round failed. Only a write clears a failure, so a repair is detected in the next round.
 //
-// See "Disk probe" in docs/protocol.md.
+// See "Disk probe" in PROTOCOL.md.
 type Probe struct {
 	opts           ProbeOptions
 	writeNow       wake.Notifier // triggers an immediate write round

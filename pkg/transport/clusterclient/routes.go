@@ -30,7 +30,7 @@ import (
 //   - If the current monitor may have missed a change, the client consults the others.
 //
 // A stale route only delays requests. It cannot cause a stale read or a lost write, because a deposed primary cannot
-// complete them; see docs/protocol.md.
+// complete them; see PROTOCOL.md.
 type routeTable struct {
 	addresses *addressBook
 	log       zerolog.Logger

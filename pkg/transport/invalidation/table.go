@@ -10,7 +10,7 @@
 // A proxy that read a key at some seq may repeat the result if it finds the state valid, and afterwards finds the key's slot
 // no higher than that seq. The slot was then no higher when the state was loaded, so at that instant no later write of
 // the key was visible anywhere. The validity comes from the read lease, and has the same assumption about clocks. See
-// "Cached reads" in docs/protocol.md for the whole argument.
+// "Cached reads" in PROTOCOL.md for the whole argument.
 //
 // The package may import pkg/kv, pkg/protocol and pkg/problem.
 package invalidation

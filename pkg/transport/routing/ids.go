@@ -20,7 +20,7 @@ const maxSpan = 8192
 // session then loses its response in a failover, its outcome is unknown. A new session avoids that risk.
 const staleAge = time.Minute
 
-// idSource allocates write IDs. See [kv.ID] and "Exactly-once writes" in docs/protocol.md.
+// idSource allocates write IDs. See [kv.ID] and "Exactly-once writes" in PROTOCOL.md.
 //
 // An ID is a serial number within a session. The map caches the response for each ID so that a retried write is not
 // applied again. The cache must be bounded, so an ID carries two more fields:

@@ -31,7 +31,7 @@ var attemptDelaysMS = []time.Duration{0, 0, 5, 10, 20, 40, 50}
 // only the response was lost. Resending it as a new write could apply it twice, and reporting failure could deny a
 // write that took effect. All attempts of a write therefore share an ID, supplied by the caller or by a [pendingID]. The
 // map replicates the first response along with the write, and any later primary replays it for the same ID. See
-// "Exactly-once writes" in docs/protocol.md.
+// "Exactly-once writes" in PROTOCOL.md.
 //
 // The invariant is that a write is applied at most once, and is never reported as not applied if it may have been.
 // maybeApplied is set as soon as an attempt's response is lost or is outcome_unknown, but not by an attempt that was

@@ -22,7 +22,7 @@ const (
 // spreader balances reads evenly across the primary and the in-sync standbys.
 //
 // The choice of replica does not affect consistency, because a standby serves a linearizable read only after obtaining
-// a read index from the primary: see "Reads on a standby" in docs/protocol.md. An outdated standby
+// a read index from the primary: see "Reads on a standby" in PROTOCOL.md. An outdated standby
 // list can add latency but cannot cause a stale read.
 //
 // A standby must not make reads fail or hang, however, and a frozen standby remains in the topology for a while. Any

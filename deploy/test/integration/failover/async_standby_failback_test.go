@@ -37,7 +37,7 @@ func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 	})
 }
 
-// The link has the minimum bandwidth specified in docs/deployment.md#asynchronous-standbys.
+// The link has the minimum bandwidth specified in docs/installation.md#asynchronous-standbys.
 func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()

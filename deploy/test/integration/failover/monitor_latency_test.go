@@ -88,7 +88,7 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 	}
 }
 
-// docs/deployment.md allows round trips of 50 ms between monitors, with an expiry of 15 round trips.
+// docs/installation.md allows round trips of 50 ms between monitors, with an expiry of 15 round trips.
 func TestDistantMonitors_ElectStableLeader(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

@@ -236,7 +236,7 @@ func TestAlerts_ComeFromFollowerIfLeaderHasNoHook(t *testing.T) {
 
 		_, standby := c.Roles()
 		c.Nodes.Crash(standby)
-		h.expect(t, "unhealthy: "+standby+" is down.*/docs/replace-machine.md.*NODE_DOWN.* /usr/share/understudy/docs/troubleshooting.md$")
+		h.expect(t, "unhealthy: "+standby+" is down.*/docs/disaster-recovery.md.*NODE_DOWN.* /usr/share/understudy/docs/troubleshooting.md$")
 
 		c.Nodes.Start(standby)
 		restart(replaced)

@@ -222,7 +222,7 @@ func TestSetupWitness_ResumesAfterKill(t *testing.T) {
 	})
 }
 
-// addWebhook follows docs/alerts.md on one machine.
+// addWebhook follows docs/monitoring.md on one machine.
 func (s *setupMachine) addWebhook() {
 	const settings = "etc/understudy/monitor.env"
 	s.write(settings, s.read(settings)+"UNDERSTUDY_WEBHOOK=http://hook/\n")

@@ -24,7 +24,7 @@ const claimTimeout = time.Second
 //
 // If the incumbent's address is unresponsive, the incumbent may still be running behind a partition. A claim with the
 // same data directory then requires operator confirmation if that directory is in an in-sync set, and otherwise waits
-// for ReplaceDelay. See [Controller.PendingMove], canMoveUnconfirmed and "Replica identity" in docs/protocol.md. A process
+// for ReplaceDelay. See [Controller.PendingMove], canMoveUnconfirmed and "Replica identity" in PROTOCOL.md. A process
 // with a different data directory becomes a claim only after the wait described in replacement.go.
 type claim struct {
 	Process

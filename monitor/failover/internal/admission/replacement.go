@@ -24,7 +24,7 @@ import (
 //  3. Until it has been unresponsive for ReplaceDelay. See canSkipDelay for the exceptions.
 //
 // A waiting replacement node is tracked as a rejected process, because each name has only one claim, which the old
-// directory needs if it restarts. See "Replacement nodes" in docs/protocol.md.
+// directory needs if it restarts. See "Replacement nodes" in PROTOCOL.md.
 
 // checkNameFree returns an error if the reporting process may not displace the registered data directory yet. The
 // message is independent of time, so that the rejected node logs it only once.
