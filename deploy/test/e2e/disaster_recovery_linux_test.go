@@ -144,7 +144,7 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 
 // readRecoveryTable returns the code block above the table and the commands of each row.
 func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string) {
-	page := document(t, "docs/disaster-recovery.md#Recovery commands")
+	page := document(t, "docs/disaster-recovery.md > Recovery commands")
 	blocks := markdown.Blocks(page)
 	require.NotEmpty(t, blocks)
 	lines := regexp.MustCompile(`(?m)^\|.*`).FindAllString(page, -1)

@@ -22,8 +22,8 @@ var bucketSteps = []guideStep{
 	{do: `printf 'WRONG\nkey\n' >key`, on: "app1"},
 	{do: "understudy init --bucket https://HOST/BUCKET/PREFIX --bucket-key-file key; [ $? = 4 ]", on: "app1"},
 	{do: `[ -z "$(ls /etc/understudy)" ] && cp "$shared/key" key`, on: "app1"},
-	{page: "docs/installation.md#Tiebreaker bucket", contains: "understudy init --bucket", on: "app1"},
-	{page: "docs/installation.md#Tiebreaker bucket", contains: "understudy join", on: "app2"},
+	{page: "docs/installation.md > Tiebreaker bucket", contains: "understudy init --bucket", on: "app1"},
+	{page: "docs/installation.md > Tiebreaker bucket", contains: "understudy join", on: "app2"},
 	// Both commands are safe to rerun.
 	{do: "understudy init --bucket https://HOST/BUCKET/PREFIX --bucket-key-file key", on: "app1"},
 	{do: "understudy join", on: "app2"},

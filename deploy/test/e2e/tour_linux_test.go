@@ -118,7 +118,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	readme := document(t, "README.md")
 	if testsize.Full() {
 		requireProgram(t, "curl")
-		readme += document(t, "docs/concepts.md#Getting started")
+		readme += document(t, "docs/concepts.md > Getting started")
 	}
 
 	before := entries(t)
@@ -189,11 +189,11 @@ func requireFixedPorts(t *testing.T) {
 	}
 }
 
-// document returns a file of the repository. A name of the form PAGE#HEADING selects one top-level section.
+// document returns a file of the repository. A name of the form "PAGE > HEADING" selects one top-level section.
 func document(t *testing.T, name string) string {
 	t.Helper()
 	build.DependOnSources(t)
-	name, heading, isSection := strings.Cut(name, "#")
+	name, heading, isSection := strings.Cut(name, " > ")
 	text, err := os.ReadFile(filepath.Join(root, name))
 	require.NoError(t, err)
 	if !isSection {
