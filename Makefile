@@ -35,6 +35,5 @@ image: package ## Build the container image IMAGE:TAG, by default the one that t
 # The golden files in pkg/transport/wire are left out on purpose: they pin the protocol, so updating them is a decision.
 generate: ## Regenerate the reference documentation and the failover rule table
 	UPDATE_RULES=1 go test -count=1 ./deploy/test/simulation -run TestRules_AreListedInDesignDoc
-	go test -count=1 ./client/cli -run TestReference_IsCurrent -update
 	go test -count=1 ./client/redis/server -run TestCommandList_IsCurrent -update
 	go test -count=1 ./deploy/test/e2e ./deploy/test/integration/api ./deploy/test/integration/observability -run Reference -update

@@ -106,8 +106,7 @@ func checkSpelling(root *cobra.Command, words []string) error {
 func TestDocumentation_CommandsParse(t *testing.T) {
 	root, checked := newTestRoot(), 0
 	isCurrent := func(name string) bool {
-		return filepath.Ext(name) == ".md" &&
-			!slices.Contains([]string{"CHANGELOG.md", "docs/reference/cli.md"}, name)
+		return filepath.Ext(name) == ".md" && name != "CHANGELOG.md"
 	}
 	walkRepository(t, isCurrent, func(name, text string) {
 		check := func(part string, pattern *regexp.Regexp, isComplete bool) {
