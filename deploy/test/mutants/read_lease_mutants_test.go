@@ -61,10 +61,10 @@ func TestReadLeaseMutants(t *testing.T) {
 
 // TestReadLeaseDriverMutants covers the rules that the state machine leaves to its caller.
 func TestReadLeaseDriverMutants(t *testing.T) {
-	const file, replica = "appnode/internal/replica/read_lease.go", "appnode/internal/replica/replica.go"
+	const file = "appnode/internal/replica/read_lease.go"
 	mutanttest.Run(t, []mutant.Mutant{
-		mutant.One("a read must opt in", replica, "case !t.AllowReadLease:", "case false:"),
-		mutant.One("a replica is bound from its start", replica, "OnStart(published.startedAt", "OnStart(time.Time{}"),
+		mutant.One("a read must opt in", "appnode/internal/replica/requests.go", "case !t.AllowReadLease:", "case false:"),
+		mutant.One("a replica is bound from its start", "appnode/internal/replica/replica.go", "OnStart(published.startedAt", "OnStart(time.Time{}"),
 		mutant.One("a standby serves no key that may be due", file, "WithClock(state.latest)", "WithClock(state.earliest)"),
 		mutant.One("a standby shortens no TTL", file, "state.view, state.earliest", "state.view, state.latest"),
 		mutant.One("a grant follows the commit seq", "appnode/internal/replica/primary_send.go",
