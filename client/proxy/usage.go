@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
@@ -152,4 +153,13 @@ func (u *keyUsers) add(connection context.Context) {
 		u.connections.Delete(connection)
 		u.count.Add(-1)
 	})
+}
+
+// activity returns the activity of the clients of all protocols.
+func (p *proxy) activity() server.Activity {
+	a := p.redis.Activity()
+	a.KeyRequests += p.requests.Load()
+	a.KeyUsers += p.keyUsers.count.Load()
+	a.Waiting += p.ledger.Used(quota.Watches)
+	return a
 }
