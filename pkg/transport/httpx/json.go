@@ -4,8 +4,9 @@
 //	json.go          JSON requests and responses: [Call]
 //	error.go         errors as application/problem+json (RFC 9457), and the status for each code
 //	admin.go         deadlines for admin requests ([Clock]), and request forwarding
-//	events.go        server-sent events; [EventStream] consumes the monitors' events
-//	event_writer.go  [EventWriter] serves those events
+//	events.go        the encoding of server-sent events
+//	event_writer.go  [EventWriter] serves them
+//	event_stream.go  [EventStream] consumes the monitors' events, and fails over between monitors
 //	timeouts.go      time and memory limits for slow clients
 //	charge.go        per-request quota accounting: [RequestCharge]
 //	conn.go          connection information in a request's context
