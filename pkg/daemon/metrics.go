@@ -1,15 +1,30 @@
 package daemon
 
 import (
+	"errors"
 	"fmt"
 	"runtime"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/secure"
 )
+
+// Metrics returns a Prometheus registry with the metrics common to all daemons. kind is "monitor" or "appnode".
+func (o Options) Metrics(kind string) (*prometheus.Registry, error) {
+	reg := prometheus.NewRegistry()
+	err := errors.Join(
+		registerBuildInfo(reg, kind),
+		registerEncryption(reg, o.keys),
+		registerDroppedLines(reg, o.Output),
+		reg.Register(collectors.NewGoCollector()),
+		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
+	)
+	return reg, err
+}
 
 // registerBuildInfo registers understudy_build_info, a constant 1 labeled with the version.
 func registerBuildInfo(reg prometheus.Registerer, role string) error {
