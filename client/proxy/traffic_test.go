@@ -88,5 +88,5 @@ func TestProxyTraffic_KnowsEveryCommandAndCode(t *testing.T) {
 
 	got := wire.ProxyTraffic{TopCommands: maps.Clone(want.TopCommands), Errors: maps.Clone(want.Errors)}
 	got.DropUnknownNames()
-	require.Equal(t, want, got, "add the missing names to pkg/transport/wire/proxy_report.go")
+	require.Equal(t, want, got, "add the missing names to pkg/transport/wire/redis_names.go")
 }
