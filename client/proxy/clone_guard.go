@@ -107,7 +107,7 @@ func (g *cloneGuard) run(ctx context.Context) {
 func (g *cloneGuard) askNodes(ctx context.Context) (isMember bool, original string) {
 	ctx, cancel := context.WithTimeout(ctx, cloneCheckTimeout)
 	defer cancel()
-	isHere := func(host wire.ProxyHost) bool { return host.BootID == g.bootID || host.MemberBootID == g.bootID }
+	isHere := func(host wire.ProxyHost) bool { return host.MemberBootID == g.bootID }
 
 	addresses := slices.Concat(g.addresses, g.Addresses())
 	slices.Sort(addresses)

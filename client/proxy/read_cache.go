@@ -5,7 +5,6 @@ import (
 
 	"understudy.example/client/redis/readcache"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/invalidation"
 )
 
@@ -35,9 +34,6 @@ func (p *proxy) newReadCache(service kv.Service) *readcache.Cache {
 func (p *proxy) findInvalidationTable(ctx context.Context, r invalidation.Request) (invalidation.Address, error) {
 	var address invalidation.Address
 	err := p.cluster.CallLocalNode(ctx, r.Map, invalidation.Path, r, &address)
-	if problem.CodeOf(err) == problem.NotFound {
-		return address, problem.Errorf(problem.NotFound, "the node on this machine runs another version: upgrade both")
-	}
 	return address, err
 }
 

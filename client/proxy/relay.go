@@ -27,8 +27,7 @@ const (
 
 	// announcementPrefix begins the abstract address of a relay's own connection; see [relayUsage].
 	//
-	// An address identifies that connection without a byte being sent. No client can imitate it through the relay, and a
-	// proxy of 0.11.0 sees only a client that has not sent its first command yet.
+	// An address identifies that connection without a byte being sent. No client can imitate it through the relay.
 	announcementPrefix = "@understudy-relay"
 	// announcementInterval is the shortest time between two announcements.
 	announcementInterval = 5 * time.Second

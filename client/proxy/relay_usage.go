@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -54,8 +53,7 @@ type relayUsage struct {
 	mu            sync.Mutex // guards the fields below
 	state         relayState
 	announcements map[net.Conn]bool // nil once the listener is closed
-	clients       int
-	lastSeen      time.Time // when a connection was last closed, or else the start
+	lastSeen      time.Time         // when an announcement was last closed, or else the start
 }
 
 func newRelayUsage(ln net.Listener, stateDir string, log zerolog.Logger) *relayUsage {
@@ -85,21 +83,9 @@ func (u *relayUsage) Accept() (net.Conn, error) {
 		}
 
 		if peer := conn.RemoteAddr(); peer == nil || !strings.HasPrefix(peer.String(), announcementPrefix) {
-			u.addClients(1)
-			return &relayClient{Conn: conn, release: sync.OnceFunc(func() { u.addClients(-1) })}, nil
+			return conn, nil
 		}
 		u.holdAnnouncement(conn)
-	}
-}
-
-func (u *relayUsage) addClients(delta int) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-
-	u.clients += delta
-	u.lastSeen = time.Now()
-	if u.state == relayUnused { // A relay of 0.11.0 does not announce itself, so a client is evidence too.
-		u.state = relayUsed
 	}
 }
 
@@ -144,7 +130,7 @@ func (u *relayUsage) currentState() relayState {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	isAbandoned := u.clients == 0 && len(u.announcements) == 0 && time.Since(u.lastSeen) >= unusedDelay
+	isAbandoned := len(u.announcements) == 0 && time.Since(u.lastSeen) >= unusedDelay
 	if u.state == relayUsed && isAbandoned {
 		u.state = relayUnused
 	}
@@ -179,24 +165,4 @@ func (u *relayUsage) syncFile() {
 		return
 	}
 	u.saved = state
-}
-
-// relayClient is a client's connection to the relay's socket.
-type relayClient struct {
-	net.Conn
-	release func() // idempotent
-}
-
-// Close implements [net.Conn].
-func (c *relayClient) Close() error {
-	c.release()
-	return c.Conn.Close()
-}
-
-// SyscallConn implements [syscall.Conn], which the Redis server needs to notice that a client has left.
-func (c *relayClient) SyscallConn() (syscall.RawConn, error) {
-	if socket, ok := c.Conn.(syscall.Conn); ok {
-		return socket.SyscallConn()
-	}
-	return nil, errors.ErrUnsupported
 }

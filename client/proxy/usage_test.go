@@ -195,12 +195,6 @@ func TestUsage_RemembersRelay(t *testing.T) {
 		f.do(proxyAddress, "AUTH "+urlPassword, "GET k")
 		require.Equal(f.t, wire.ProxyUnused, f.useAfter(0))
 
-		// A relay of 0.11.0 has only its clients' connections.
-		silent := f.send(relaySocketAddress, "")
-		require.Empty(f.t, f.useAfter(2*unusedDelay))
-		require.NoError(f.t, silent.Close())
-		require.Equal(f.t, wire.ProxyUnused, f.useAfter(unusedDelay+usageInterval))
-
 		require.NoError(f.t, os.Remove(filepath.Join(f.stateDir, RelayStateName)))
 		require.Empty(f.t, f.useAfter(2*usageInterval))
 		f.do(relaySocketAddress, "GET k")

@@ -45,7 +45,7 @@ func TestSummaryWatch_GetsCausesAlsoAfterSnapshot(t *testing.T) {
 			"requested": kv.Requested, "flushed": kv.Flushed, db1 + "key/evicted": kv.Evicted, "understudy-redis/db2/key/flushed": kv.Flushed,
 		}, causes)
 
-		// A proxy of 0.11.0 would show a cause as a revision.
+		// Any other watcher would take a cause for a creation revision.
 		for _, e := range changesSince(t, replica, start, false) {
 			require.True(t, !e.Deleted() || e.Origin() == 0, e.Key)
 		}

@@ -169,7 +169,7 @@ func TestWatcher_FollowsInstallation(t *testing.T) {
 		require.Empty(t, m.after(maxFailures, install(proxyunit.Proxy{Address: "/run/shop.sock"})), "it is not watched")
 		require.Equal(t, wire.ProxyUnchecked, m.after(2*maxFailures, install(proxyunit.Proxy{})), "its address is unknown")
 
-		// A proxy of 0.11.0 would take any other BootID than its own for proof that it runs on a clone.
+		// A proxy would take any other BootID than its own for proof that it runs on a clone.
 		forOthers := wire.ProxyHost{MemberBootID: "boot"}
 		require.Equal(t, wire.ProxyHost{Node: "app1", BootID: "boot", MemberBootID: "boot"}, m.Host("shop.app1"))
 		require.Equal(t, forOthers, m.Host("shop.app2"))

@@ -19,7 +19,7 @@ type joinCommand struct {
 func (c *joinCommand) Spec() framework.Spec {
 	return framework.Spec{
 		Use:        "join",
-		SuggestFor: "up moved",
+		SuggestFor: "up",
 		Short:      "Join a cluster as a node, or rejoin after an address change",
 		Long: `
 

@@ -14,7 +14,6 @@ import (
 // ProxyHealth is a local proxy's response to a health check.
 type ProxyHealth struct {
 	IsReady    bool // it can read its map
-	IsUnused   bool // see [wire.ProxyUnused]
 	HasClients bool // see [wire.HeaderClients]
 }
 
@@ -23,7 +22,6 @@ func ProbeProxy(ctx context.Context, dial secure.Dial, address string) (ProxyHea
 	status, header, err := getFromProxy(ctx, dial, address, "/health", "") // /readyz has no headers without a password.
 	return ProxyHealth{
 		IsReady:    status == http.StatusOK,
-		IsUnused:   header.Get(wire.HeaderUse) == string(wire.ProxyUnused),
 		HasClients: header.Get(wire.HeaderClients) != "",
 	}, err
 }

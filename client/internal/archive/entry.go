@@ -7,7 +7,7 @@ import (
 )
 
 // A backup is named backup-TIME-CLUSTER.jsonl.gz, followed by .age if it is encrypted. The milliseconds distinguish runs
-// that start in the same second. Release 0.10.0 wrote plain .jsonl files, which stay readable.
+// that start in the same second. Plain .jsonl files are listed too.
 const (
 	namePrefix       = "backup-"
 	timeLayout       = "20060102T150405.000Z"

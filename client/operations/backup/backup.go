@@ -184,9 +184,6 @@ func (c Cluster) Inventory(ctx context.Context, name string) (out wire.Inventory
 	if name == "" && problem.CodeOf(err) == problem.Forbidden {
 		return out, fmt.Errorf("%w: with read permission, save a single map with --map NAME", err)
 	}
-	if name == "" && err == nil && out.Metadata.Settings == (protocol.Settings{}) {
-		return out, errors.New("the cluster runs an incompatible release: save the backup with that release's CLI")
-	}
 	return out, err
 }
 

@@ -106,10 +106,6 @@ func (p *proxySession) describeRelayPasswords(passwords relayPasswords) {
 
 // awaitRelayPassword is like [proxySession.awaitPassword] for the relay's socket.
 func (p *proxySession) awaitRelayPassword(ctx context.Context, password string, wantAccepted bool) error {
-	// A connection to that socket would pass for the project's return, and no container is there to notice a delay.
-	if p.isRunning(ctx) && p.probe(ctx).IsUnused {
-		return nil
-	}
 	return p.awaitPassword(ctx, p.instance.RelaySocket(), password, wantAccepted)
 }
 

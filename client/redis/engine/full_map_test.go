@@ -152,21 +152,6 @@ func TestFullMap_LimitsReadsWithoutFurtherRejections(t *testing.T) {
 	})
 }
 
-func TestSweep_DeletesPaddingOfOldestVersion(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(
-			executor.PutOp("understudy-redis/headroom/level/2", "", 0),
-			executor.PutOp("understudy-redis/headroom/padding", strings.Repeat(" ", 64<<10), 0),
-			executor.PutOp("session", "1", 0),
-		)
-		f.Map.LimitBytes(1)
-
-		sweep(f)
-		view, _ := f.Map.State()
-		require.Equal(f.T, 1, view.Len())
-	})
-}
-
 // The reference gives these figures, for the half of the reserve that other writes cannot take.
 func TestFullMap_HoldsDocumentedPendingEntries(t *testing.T) {
 	testsize.FullOnly(t)

@@ -14,8 +14,7 @@ const (
 	MessagePrefix = ReservedPrefix + "message"
 	// NotificationsKey holds the setting notify-keyspace-events. It sorts among the messages, so their watch sees it change.
 	NotificationsKey = MessagePrefix + "-events"
-	// EvictionKey never exists. A transaction that begins by deleting it is an eviction. The mark is an operation instead
-	// of a field so that 0.11.0 accepts and ignores it.
+	// EvictionKey never exists. A transaction that begins by deleting it is an eviction.
 	EvictionKey = ReservedPrefix + "eviction"
 )
 
@@ -39,7 +38,7 @@ func IsFlushRange(key, end string) bool {
 var reservedEnd = kv.PrefixEnd(ReservedPrefix)
 
 // Summarize returns what a watch with [kv.WatchRequest.Summary] gets of a value. That is all of a message, and otherwise
-// the shortest value of the same type. A reader thus need not know whether the node has honored the flag.
+// the shortest value of the same type.
 func Summarize(key, value string) string {
 	switch {
 	case strings.HasPrefix(key, MessagePrefix):

@@ -74,12 +74,11 @@ func (f Failure) Error() string { return string(f.Code) + " " + f.message }
 
 // rejectionCodes has the codes for the transactions that the cluster rejects because of their contents.
 var rejectionCodes = map[problem.Code]FailureCode{
-	problem.BadRequest:         CodeLimit,
-	problem.TooLarge:           CodeLimit,
-	problem.UnsupportedVersion: CodeLimit, // a long key, if a primary of 0.9.0 is below feature level 3
-	problem.Forbidden:          CodeNoPermission,
-	problem.NotUpdatable:       CodeNoPermission,
-	problem.OutOfMemory:        CodeOutOfMemory,
+	problem.BadRequest:   CodeLimit,
+	problem.TooLarge:     CodeLimit,
+	problem.Forbidden:    CodeNoPermission,
+	problem.NotUpdatable: CodeNoPermission,
+	problem.OutOfMemory:  CodeOutOfMemory,
 }
 
 // ReplyForError returns the reply to a command that failed with err.

@@ -40,7 +40,6 @@ const (
 	RelayPasswordName = "relay-password"
 
 	// EarlierRelayPasswordsName is the file next to it with the passwords that stay valid during a rotation, one per line.
-	// They have a file of their own, because 0.11.0 does not start with a second line in the first.
 	EarlierRelayPasswordsName = "relay-password.earlier"
 )
 

@@ -32,7 +32,7 @@ type fakeMonitor struct {
 	total  atomic.Pointer[wire.ClientReport] // of the accepted reports; nil if there are none
 	posts  atomic.Int32                      // reports received, including rejected ones
 
-	proxyPosts atomic.Int32 // reports of proxies, which it rejects as 0.11.0 does
+	proxyPosts atomic.Int32 // reports of proxies, which it rejects
 }
 
 func (m *fakeMonitor) serveReport(w http.ResponseWriter, r *http.Request) {

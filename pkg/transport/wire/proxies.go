@@ -21,7 +21,7 @@ type ProxyHost struct {
 	// A proxy on a machine with another BootID takes that machine for a clone.
 	Node   string `json:"node,omitempty"`
 	BootID string `json:"boot_id,omitempty"`
-	// MemberBootID is the same ID, but for every user. It can prove only that a machine is a member. 0.11.0 omits it.
+	// MemberBootID is the same ID, but for every user. It can prove only that a machine is a member.
 	MemberBootID string `json:"member_boot_id,omitempty"`
 }
 

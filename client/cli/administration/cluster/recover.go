@@ -23,9 +23,8 @@ type recoverCommand struct {
 
 func (c *recoverCommand) Spec() framework.Spec {
 	return framework.Spec{
-		Use:        "recover",
-		SuggestFor: "adopt adopt-all",
-		Short:      "Rebuild the monitors' lost state from the nodes",
+		Use:   "recover",
+		Short: "Rebuild the monitors' lost state from the nodes",
 		Long: `
 
 Each map gets a node that has all its writes as primary. --reason is required.`,

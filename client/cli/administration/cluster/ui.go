@@ -28,7 +28,7 @@ type uiCommand struct {
 func (c *uiCommand) Spec() framework.Spec {
 	return framework.Spec{
 		Use:        "ui",
-		SuggestFor: "page web dashboard",
+		SuggestFor: "web dashboard",
 		Short:      "Serve the web UI on localhost, with your credentials",
 		Long: `
 

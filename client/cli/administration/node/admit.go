@@ -20,9 +20,8 @@ type admitCommand struct {
 
 func (c *admitCommand) Spec() framework.Spec {
 	return framework.Spec{
-		Use:        "admit NAME",
-		SuggestFor: "moved",
-		Short:      "Admit a moved or replaced node that cannot run join itself",
+		Use:   "admit NAME",
+		Short: "Admit a moved or replaced node that cannot run join itself",
 		Long: `
 
 First make sure that no other machine has the node's data directory. With
