@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// This file contains the recipes of client/README.md verbatim, followed by their tests.
+// This file contains the recipes of README.md verbatim, followed by their tests.
 
 func logIn(ctx context.Context, c *understudy.Client, id, user string) error {
 	_, err := c.Put(ctx, "session/"+id, []byte(user), understudy.TTL(30*time.Minute))

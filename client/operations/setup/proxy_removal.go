@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// deadManSwitch is the cron job that docs/replace-redis.md has the operator create.
+// deadManSwitch is the cron job that docs/monitoring.md has the operator create.
 const deadManSwitch = "/etc/cron.d/understudy"
 
 // RemoveProxy stops an installed proxy and deletes its files. It revokes the proxy's user if that provably belongs to this

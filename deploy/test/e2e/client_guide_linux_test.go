@@ -14,12 +14,12 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// This file runs the code blocks in client/README.md that need a Go toolchain.
+// This file runs the code blocks in pkg/understudy/README.md that need a Go toolchain.
 
-// clientGuideBlock returns the first code block in the client guide that contains text.
-func clientGuideBlock(t *testing.T, text string) string {
+// libraryGuideBlock returns the first code block in the Go library's guide that contains text.
+func libraryGuideBlock(t *testing.T, text string) string {
 	t.Helper()
-	return markdown.Containing(t, document(t, "client/README.md"), text)[0]
+	return markdown.Containing(t, document(t, "pkg/understudy/README.md"), text)[0]
 }
 
 // runScript runs a shell script in dir, and returns its output. The script must succeed.
@@ -38,7 +38,7 @@ func TestClientGuide_ChangesModulePath(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	requireProgram(t, "git")
-	command, clone := clientGuideBlock(t, "git grep"), t.TempDir()
+	command, clone := libraryGuideBlock(t, "git grep"), t.TempDir()
 	const sources = "tar -c --exclude=./.git --exclude=./.understudy --exclude=./bin --exclude=./dist ."
 	runScript(t, root, sources+" | tar -xC '"+clone+"'")
 	runScript(t, clone, "git init -q && git add -N .")
@@ -58,11 +58,11 @@ func TestClientGuide_ImportsLibrary(t *testing.T) {
 	t.Parallel()
 	repository, err := filepath.Abs(root)
 	require.NoError(t, err)
-	workspace := regexp.MustCompile("`(go work use .*?)`").FindStringSubmatch(document(t, "client/README.md"))
+	workspace := regexp.MustCompile("`(go work use .*?)`").FindStringSubmatch(document(t, "pkg/understudy/README.md"))
 	require.NotNil(t, workspace)
 	const program = "package main\n\nimport _ \"understudy.example/pkg/understudy\"\n\nfunc main() {}\n"
 	const env = "export GOWORK= GOSUMDB=off\n" // The checksum database would require network access.
-	for _, command := range []string{clientGuideBlock(t, "go mod edit"), "go work init .\n" + workspace[1]} {
+	for _, command := range []string{libraryGuideBlock(t, "go mod edit"), "go work init .\n" + workspace[1]} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(program), 0o600))
 		runScript(t, dir, env+"go mod init shop\n"+strings.ReplaceAll(command, "/path/to/understudy", "'"+repository+"'"))

@@ -30,7 +30,8 @@ func TestLocalProxy_RunsGuideExamples(t *testing.T) {
 	_, section, _ := strings.Cut(document(t, "docs/proxy.md"), "## Run it by hand")
 	blocks := markdown.Blocks(localize(section))
 	commandLine, wantOutput, _ := strings.Cut(blocks[0].Text, "\n")
-	shellClients, pythonClient := blocks[1].Text, localize(clientGuideBlock(t, "import http.client"))
+	shellClients := blocks[1].Text
+	pythonClient := localize(markdown.Containing(t, document(t, "client/README.md"), "import http.client")[0])
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "example.py"), []byte(pythonClient), 0o600))
 
 	output, err := os.Create(filepath.Join(dir, "output"))

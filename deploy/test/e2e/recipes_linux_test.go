@@ -13,7 +13,7 @@ import (
 func TestRecipes_MatchTestedCode(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"logIn", "followFlags", "nextInvoice", "allow", "lead"} {
-		require.Contains(t, document(t, "pkg/understudy/recipes_test.go"), clientGuideBlock(t, "func "+name))
+		require.Contains(t, document(t, "pkg/understudy/recipes_test.go"), libraryGuideBlock(t, "func "+name))
 	}
 }
 
@@ -34,7 +34,7 @@ func TestRecipes_WorkWithCurl(t *testing.T) {
 		{"kv/leader", `^HTTP/1.1 204`},
 		{"kv/leader", `^HTTP/1.1 412`},
 	} {
-		script := adapt.Replace(clientGuideBlock(t, recipe.contains))
+		script := adapt.Replace(libraryGuideBlock(t, recipe.contains))
 		require.Regexp(t, recipe.output, runScript(t, t.TempDir(), script))
 	}
 }

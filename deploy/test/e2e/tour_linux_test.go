@@ -28,7 +28,8 @@ import (
 // root is the repository's root directory.
 const root = "../../.."
 
-// The tour starts in README.md and continues in docs/concepts.md. It has these kinds of code block:
+// The tour starts in README.md, and continues in docs/concepts.md and pkg/understudy/README.md. It has these kinds of
+// code block:
 //   - console: commands, each prefixed with "$ ", and their output;
 //   - text: an excerpt of the launcher's output after the most recent kill outside the optional step;
 //   - go: a file, named on the preceding line;
@@ -119,6 +120,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	if testsize.Full() {
 		requireProgram(t, "curl")
 		readme += document(t, "docs/concepts.md > Getting started")
+		readme += document(t, "pkg/understudy/README.md > A first program")
 	}
 
 	before := entries(t)

@@ -140,11 +140,11 @@ END
 # follow_alerts_guide MACHINE TEXT runs the guide's code block that contains TEXT.
 follow_alerts_guide() {
   local block
-  block=$(redis_guide "$2" | sed -E 's/^   //; s,https://(CHAT|SWITCH),http://10.0.0.9:9100,')
+  block=$(code_block docs/monitoring.md "$2" | sed -E 's,https://(CHAT|SWITCH),http://10.0.0.9:9100,')
   succeeds "$1" "$block"
 }
 
-# alerts_guide follows "Get alerts" in docs/replace-redis.md.
+# alerts_guide follows "Alerts" in docs/monitoring.md.
 alerts_guide() {
   local m event cron_job='cut -d " " -f 7- /etc/cron.d/understudy | sh'
   set_up_alerts guide
@@ -157,7 +157,7 @@ alerts_guide() {
   succeeds app1 understudy user remove shop # Only await_pair needed it, and the guide's application has the same name.
 
   step "the cron job pings only while the proxy works"
-  follow_alerts_guide app1 'proxy --install'
+  succeeds app1 "$(redis_guide 'proxy --install')"
   follow_alerts_guide app1 /etc/cron.d
   await "the cron job succeeds" on app1 "$cron_job"
   succeeds app1 "systemctl stop understudy-proxy@shop.{socket,service}; ! $cron_job"

@@ -83,7 +83,7 @@ verify_site() { await "$2 has all sessions and jobs on $1" page "$1" "$2" verify
 # compose_guide PROJECT TEXT prints the guide's code block that contains TEXT, adapted to a project.
 compose_guide() {
   echo "cd $1"
-  code_block docs/replace-redis.md "$2" | sed -E "s/shop/$1/g; s/(--compose|-q|logs) redis/\1 ${redis_service[$1]}/"
+  code_block docs/replace-redis.md "$2" 'Docker Compose' | sed -E "s/shop/$1/g; s/(--compose|-q|logs) redis/\1 ${redis_service[$1]}/"
 }
 
 # redis_container MACHINE PROJECT TEMPLATE inspects the container of the Redis service.
@@ -271,7 +271,7 @@ in_wiki='cd wiki; export COMPOSE_ENV_FILES=site.env'
 # wiki_guide SERVICE TEXT prints the guide's code block that contains TEXT, adapted to one of wiki's services.
 wiki_guide() {
   echo "$in_wiki"
-  code_block docs/replace-redis.md "$2" | sed -E "s/shop/wiki-$1/g; s/(--compose|-q|logs|(BEGIN|END) understudy) redis/\1 $1/g"
+  code_block docs/replace-redis.md "$2" 'Docker Compose' | sed -E "s/shop/wiki-$1/g; s/(--compose|-q|logs|(BEGIN|END) understudy) redis/\1 $1/g"
 }
 
 # ask_wiki MACHINE SERVICE COMMAND REPLY

@@ -8,7 +8,11 @@ redis_cli=$(command -v redis-cli || true)
 add_billing='understudy user add billing --can write --map billing --create-map --write-login billing.login'
 install_billing='understudy proxy --install --login billing.login'
 
-redis_guide() { code_block docs/replace-redis.md "$1" | sed "s,https://HOST/BUCKET/PREFIX,$store/votes/redis,; s/4GiB/1GiB/"; }
+# redis_guide TEXT prints the code blocks that contain TEXT, from the part of the guide that is not for Compose.
+redis_guide() {
+  sed '/^## Docker Compose$/,$d' docs/replace-redis.md | code_block - "$1" |
+    sed "s,https://HOST/BUCKET/PREFIX,$store/votes/redis,; s/4GiB/1GiB/"
+}
 
 # follow MACHINE TEXT runs the guide's code block that contains TEXT, and records it.
 follow() {

@@ -18,7 +18,7 @@ uninstall() {
   succeeds m1 'understudy put name Ada; systemctl start understudy-backup'
   succeeds m1 understudy user add shop --can write --write-login shop.login
   succeeds m1 understudy proxy --install --login shop.login --listen localhost:7400 --memory 256m
-  succeeds m1 "mkdir -p /etc/cron.d; $(code_block docs/replace-redis.md cron.d)"
+  succeeds m1 "mkdir -p /etc/cron.d; $(code_block docs/monitoring.md cron.d)"
   succeeds m1 systemctl set-property understudy-node MemoryMax=1G
 
   step "the sizes are stored without ambiguous units"
