@@ -1,5 +1,5 @@
 # An override for trials, which lets administrators kill and freeze the processes, as -kill-primary does. See
-# docs/installation.md#try-a-failover.
+# deploy/container/README.md#try-a-failover.
 
 x-allow-kill: &allow-kill
   environment:

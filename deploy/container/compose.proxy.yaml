@@ -1,5 +1,5 @@
 # Adds a proxy for one application. It is a separate file because it needs logins/app.login, which only a running cluster
-# can issue. See docs/installation.md#add-a-proxy.
+# can issue. See deploy/container/README.md#add-a-proxy.
 #
 # The image's health check asks the proxy on port 7379 whether it can read its map, so the application can declare:
 #

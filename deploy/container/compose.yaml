@@ -1,4 +1,4 @@
-# Two nodes and a monitor, with encryption. Requires the file secrets/secret; see docs/installation.md#containers.
+# Two nodes and a monitor, with encryption. Requires the file secrets/secret; see deploy/container/README.md.
 # Each process advertises its host name, because a new container may get a different IP address.
 #
 # Each container uses the image's health check, understudy health. Defining one here would fail with podman-compose

@@ -1,3 +1,3 @@
 // Package container tests the image and compose file in deploy/container with Podman, using the commands in
-// docs/installation.md#containers.
+// deploy/container/README.md.
 package container

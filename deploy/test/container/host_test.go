@@ -84,10 +84,10 @@ func (h host) sh(script string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// runDocBlock runs the first code block under a heading in docs/installation.md. replace lists old, new string pairs.
+// runDocBlock runs the first code block under a heading in deploy/container/README.md. replace lists old, new string pairs.
 func (h host) runDocBlock(heading string, replace ...string) {
 	h.t.Helper()
-	page, err := os.ReadFile("../../../docs/installation.md")
+	page, err := os.ReadFile("../../../deploy/container/README.md")
 	require.NoError(h.t, err)
 
 	blocks := markdown.Blocks(markdown.Section(h.t, string(page), heading))

@@ -34,7 +34,7 @@ var referencePatterns = []*regexp.Regexp{
 // guidesBesideCode are the pages for users that are not in docs.
 var guidesBesideCode = []string{
 	"README.md", "client/README.md", "deploy/helm/README.md", "pkg/daemon/etcdapi/README.md", "pkg/understudy/README.md",
-	"pkg/understudy/examples/README.md",
+	"pkg/understudy/examples/README.md", "deploy/container/README.md",
 }
 
 // guides returns the paths of all pages for users, except the references.

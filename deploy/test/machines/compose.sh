@@ -312,7 +312,7 @@ build_image_without_buildkit() {
   tar c -C "$packages" "understudy_${version}_linux_$arch.tar.gz" | on app1 'mkdir dist; tar x -C dist'
   on app1 'cd dist; sha256sum * >SHA256SUMS'
 
-  succeeds app1 "$(code_block docs/installation.md 'podman build' |
+  succeeds app1 "$(code_block deploy/container/README.md 'podman build' |
     sed "/^go run/d; s/go env GOARCH/echo $arch/; s/podman/DOCKER_BUILDKIT=0 docker/")"
   expect $version app1 docker run --rm --volume state:/data localhost/understudy understudy version
   expect '^65532$' app1 stat --format %u /var/lib/docker/volumes/state/_data
