@@ -113,25 +113,6 @@ func (p *proxySession) isRunning(ctx context.Context) bool {
 	return p.changes.isActive(ctx, p.instance.Service())
 }
 
-// restartFailingProxies restarts the machine's proxies that cannot read their map, after its node has joined.
-//
-// A server may have been moved by copying it. A proxy that started on the copy while the original still ran has taken this
-// machine for a clone. It opens no connection to the cluster, so it would never learn the node's new address.
-func (s *session) restartFailingProxies(ctx context.Context) {
-	for _, instance := range installedProxies(s.machine) {
-		p := &proxySession{session: s, instance: instance}
-		if !p.isRunning(ctx) || p.probe(ctx).IsReady {
-			continue
-		}
-
-		if err := s.changes.systemctl(ctx, "restart", instance.Service()); err != nil {
-			s.printf("warning: %v", err)
-		} else {
-			s.printf("restarted %s, because it could not read its map", instance.Service())
-		}
-	}
-}
-
 func (p *proxySession) hasRelay() bool {
 	return exists(p.machine.Root(), dropIn(p.instance.Socket(), "relay"))
 }

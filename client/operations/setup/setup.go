@@ -13,6 +13,9 @@
 // init.go contains the steps common to every init. init_witness.go sets up the first of two machines, init_replace.go
 // replaces a lost monitor, and init_address.go chooses or moves the monitor's address.
 //
+// leave.go archives the machine's files after leave_cluster.go has removed its daemons from the cluster. clone.go
+// recognizes a copy of another machine, and clone_proxies.go stops or restarts the proxies that were copied with it.
+//
 // The commands run as root. Only root can write their directories in /etc and /run, and all other files are opened with
 // package safepath.
 //
