@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/program"
-	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
@@ -92,7 +92,7 @@ func TestUserRotate_RejectsOnlyUsersOfInstalledProxies(t *testing.T) {
 
 // machineAt is a machine whose files are in a directory.
 type machineAt struct {
-	setup.Local
+	host.Local
 	root string
 }
 

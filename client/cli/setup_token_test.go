@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
@@ -75,7 +76,7 @@ func TestReadToken_Sources(t *testing.T) {
 			"UNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
 	})}
 	for name, tt := range map[string]struct {
-		machine     setup.Machine
+		machine     host.Machine
 		line, stdin string
 		want        setup.Token
 		staysOpen   bool

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/setup"
 )
 
@@ -16,7 +17,7 @@ const monitorDownAdvice = "see systemctl status understudy-monitor on its machin
 
 // LoadMachineSettings loads the addresses and the secret from this machine's settings, unless flags or environment
 // variables override them. m may be nil.
-func (g *GlobalFlags) LoadMachineSettings(m setup.Machine, env func(string) string, r Route) error {
+func (g *GlobalFlags) LoadMachineSettings(m host.Machine, env func(string) string, r Route) error {
 	hasAddresses := g.MonitorFlag != "" || env(EnvMonitor) != ""
 	hasLogin := g.SecretFile != "" || g.User != "" || g.Changed["secret-file"]
 	if m == nil || g.LoginFile != "" || (hasAddresses && hasLogin) {

@@ -23,6 +23,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/program"
 	"understudy.example/client/operations/setup"
 	"understudy.example/client/redis/migrate"
@@ -41,7 +42,7 @@ type Process struct {
 	Stdout io.Writer // results
 	Stderr io.Writer // messages and errors
 	// Machine is the machine that init and join configure. Other commands read its settings unless it is nil.
-	Machine setup.Machine
+	Machine host.Machine
 	// Dial connects to the cluster. If it is nil, TCP is used.
 	Dial secure.Dial
 }

@@ -4,21 +4,13 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-)
 
-// Lifetime ranks how stable a machine's address is. Lower values are more stable.
-type Lifetime uint8
-
-// Address lifetimes, from most to least stable.
-const (
-	Static    Lifetime = iota
-	Leased             // assigned by DHCP or IPv6 autoconfiguration
-	Temporary          // an IPv6 privacy address, or a deprecated one
+	"understudy.example/client/operations/host"
 )
 
 // preferStable returns the most stable address in ip's subnet. Other subnets are ignored, because their static
 // addresses often belong to container bridges.
-func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Addr]Lifetime) netip.Addr {
+func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Addr]host.Lifetime) netip.Addr {
 	best := ip
 	for _, n := range networks {
 		if n.Contains(ip) && lifetimes[n.Addr()] < lifetimes[best] {
@@ -30,7 +22,7 @@ func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Ad
 
 // warnIfUnstable prints a warning if the listen address is dynamically assigned.
 func (s *session) warnIfUnstable(listen string) {
-	if ip, _ := netip.ParseAddr(addrHost(listen)); s.machine.Lifetimes()[ip] != Static {
+	if ip, _ := netip.ParseAddr(addrHost(listen)); s.machine.Lifetimes()[ip] != host.Static {
 		s.printf("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
 			"or rerun the command with --listen and a static address", ip)
 	}

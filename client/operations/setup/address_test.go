@@ -7,14 +7,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
 )
 
 func TestPreferStable_StaysInSubnet(t *testing.T) {
 	networks := parseNetworks("172.17.0.1/16 10.0.0.100/32 10.0.0.50/24 10.0.0.4/24 10.1.0.50/24 fd00::a/64 fd00::b/64")
 	ip := netip.MustParseAddr
-	lifetimes := map[netip.Addr]Lifetime{
-		ip("10.0.0.50"): Leased, ip("10.1.0.50"): Leased, ip("fd00::a"): Temporary, ip("fd00::b"): Leased,
+	lifetimes := map[netip.Addr]host.Lifetime{
+		ip("10.0.0.50"): host.Leased, ip("10.1.0.50"): host.Leased, ip("fd00::a"): host.Temporary, ip("fd00::b"): host.Leased,
 	}
 	for source, want := range map[string]string{"10.0.0.50": "10.0.0.4", "10.1.0.50": "10.1.0.50", "fd00::a": "fd00::b"} {
 		require.Equal(t, want, preferStable(ip(source), networks, lifetimes).String())

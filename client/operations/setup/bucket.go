@@ -91,7 +91,7 @@ func (s state) currentBucket(status wire.Cluster) Bucket {
 // probeBucket runs the monitor binary to probe the object store from this machine. It passes the access key through a
 // temporary file in /run, because command lines are visible to all users.
 func (s *session) probeBucket(ctx context.Context, b Bucket) error {
-	file := s.changes.path(probeKeyFile)
+	file := s.changes.Path(probeKeyFile)
 	defer os.Remove(file)
 	if err := os.WriteFile(file, []byte(b.Key), 0o600); err != nil {
 		return err
@@ -114,19 +114,19 @@ func (s *session) probeBucket(ctx context.Context, b Bucket) error {
 func (c *changes) installBucket(st state, current settings, b Bucket) (updated settings, restart bool, err error) {
 	file := cmp.Or(current.get(keyBucketKeyFile), defaultBucketKeyFile)
 	if st.bucket.Key != b.Key {
-		if err := c.writeFile(file, b.Key, 0o600); err != nil {
+		if err := c.WriteFile(file, b.Key, 0o600); err != nil {
 			return current, false, err
 		}
-		fmt.Fprintf(c.out, "wrote the bucket's access key to %s\n", file)
+		fmt.Fprintf(c.Out, "wrote the bucket's access key to %s\n", file)
 	}
 	// The operator may have created the key at this path, with an editor's default mode.
 	if st.bucket.Key == "" && file == defaultBucketKeyFile {
-		if err := os.Chmod(c.path(file), 0o600); err != nil {
+		if err := os.Chmod(c.Path(file), 0o600); err != nil {
 			return current, false, err
 		}
 	}
 	if st.bucket.URL != b.URL {
-		if err := c.writeFile(bucketURLFile, b.URL+"\n", 0o640); err != nil {
+		if err := c.WriteFile(bucketURLFile, b.URL+"\n", 0o640); err != nil {
 			return current, false, err
 		}
 	}

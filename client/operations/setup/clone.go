@@ -11,7 +11,7 @@ import (
 // isClone reports whether this machine's node, or else its monitor, is running on another machine. A machine that was
 // replaced, or whose address has changed, is no clone, and its applications may still need their proxies.
 func (s *session) isClone(ctx context.Context, status wire.Cluster) bool {
-	if s.changes.isActive(ctx, unitName(kindNode)) {
+	if s.changes.IsActive(ctx, unitName(kindNode)) {
 		return false // It may be the process that sends the heartbeats, although it has lost its address.
 	}
 	if s.state.isNode() {

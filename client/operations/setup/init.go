@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/secure"
@@ -33,7 +34,7 @@ type initSession struct {
 // Init sets up the machine as the monitor of a new cluster and prints the join token. If token is non-zero, the monitor
 // instead replaces that cluster's lost monitor. A new cluster with a bucket also gets its first node on this machine.
 // Progress is written to out.
-func Init(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
+func Init(ctx context.Context, m host.Machine, o Options, token Token, out io.Writer) error {
 	s, err := newSession(m, kindMonitor, out)
 	if err != nil {
 		return err
@@ -71,7 +72,7 @@ func (i *initSession) create(ctx context.Context) error {
 		err = fmt.Errorf("reviving the earlier cluster needs its former --name, --listen and --advertise: %w", err)
 	}
 	if err != nil {
-		return i.changes.undo(ctx, err)
+		return i.changes.Undo(ctx, err)
 	}
 
 	i.printJoinHelp(status)
@@ -143,12 +144,12 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 	}
 
 	isCurrent := !changed && i.state.hasRegistry && i.localMonitor.err == nil
-	if !hasSystemd(i.machine) && !isCurrent {
+	if !host.HasSystemd(i.machine) && !isCurrent {
 		i.printStartCommand(kindMonitor)
 		i.printf("daily backups require systemd: create a directory, and schedule understudy backup save DIRECTORY --keep 7")
 		return status, nil
 	}
-	if hasSystemd(i.machine) {
+	if host.HasSystemd(i.machine) {
 		if err := i.changes.startMonitor(ctx, !isCurrent); err != nil {
 			return status, err
 		}
@@ -182,7 +183,7 @@ func (i *initSession) writeMonitor() (restart bool, err error) {
 		}
 		// An earlier run may have been killed before the restart. Only an active witness proves otherwise.
 		_, hasWitness := i.localMonitor.status.Witness()
-		restart = restart || (i.options.BucketURL != "" && !hasWitness && hasSystemd(i.machine))
+		restart = restart || (i.options.BucketURL != "" && !hasWitness && host.HasSystemd(i.machine))
 	}
 
 	values := []setting{

@@ -17,7 +17,7 @@ func (i *initSession) replaceMonitor(ctx context.Context) error {
 
 	status, err := i.start(ctx)
 	if err != nil {
-		return i.changes.undo(ctx, err)
+		return i.changes.Undo(ctx, err)
 	}
 	if status.Cluster == "" {
 		i.printf("then rerun this command to rebuild the registry")
@@ -28,7 +28,7 @@ func (i *initSession) replaceMonitor(ctx context.Context) error {
 		status, err = i.rebuildRegistry(ctx, status)
 	}
 	if isMonitorAliveError(err) {
-		return i.changes.undo(ctx, err)
+		return i.changes.Undo(ctx, err)
 	}
 
 	// The status cannot warn of this, because there is no other monitor to compare with.

@@ -21,7 +21,7 @@ func (i *initSession) createWithWitness(ctx context.Context) error {
 
 	status, err := i.start(ctx)
 	if err != nil {
-		return i.changes.undo(ctx, err)
+		return i.changes.Undo(ctx, err)
 	}
 	return i.addNode(ctx, status)
 }
@@ -67,14 +67,14 @@ func (i *initSession) addNode(ctx context.Context, status wire.Cluster) error {
 
 	st, err := readState(i.machine.Root())
 	if err != nil {
-		return i.changes.undo(ctx, err)
+		return i.changes.Undo(ctx, err)
 	}
 	i.state = st
 
 	token := Token{Secret: i.secret, Monitors: []string{i.planned.address()}, Bucket: i.bucket}
 	j := &joinSession{session: i.session, facts: joinFacts{state: st, options: i.options, token: token}}
 	if err := j.check(ctx); err != nil {
-		return i.changes.undo(ctx, err)
+		return i.changes.Undo(ctx, err)
 	}
 	j.plan.startedByInit = true
 	if err := j.run(ctx); err != nil {

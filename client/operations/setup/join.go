@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
@@ -34,7 +35,7 @@ type joinSession struct {
 // Join sets up the machine as a node of the token's cluster and waits for it to be in sync. If syncing requires
 // operator action, Join prints the reason and returns nil. On an existing node, it updates the settings. If the token
 // includes a bucket and the cluster lacks a second monitor, Join also sets up that monitor. Progress is written to out.
-func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
+func Join(ctx context.Context, m host.Machine, o Options, token Token, out io.Writer) error {
 	s, err := newSession(m, kindNode, out)
 	if err != nil {
 		return err
@@ -61,7 +62,7 @@ func (j *joinSession) run(ctx context.Context) error {
 	s.warnIfUnstable(j.plan.listen)
 	changed, err := j.write()
 	if err != nil {
-		return s.changes.undo(ctx, err)
+		return s.changes.Undo(ctx, err)
 	}
 	if j.plan.clusterChanged {
 		if err := j.switchMonitor(ctx); err != nil {
@@ -69,17 +70,17 @@ func (j *joinSession) run(ctx context.Context) error {
 		}
 	}
 	restart := changed || !j.plan.isRunning(j.facts.status, s.state.identity.UUID)
-	if !hasSystemd(m) && restart {
+	if !host.HasSystemd(m) && restart {
 		s.printStartCommand(kindNode)
 		if j.monitor.name != "" {
 			s.printf("then rerun this command to set up the node's monitor")
 		}
 		return nil
 	}
-	if hasSystemd(m) {
-		if err := s.changes.start(ctx, unitName(kindNode), restart); err != nil {
+	if host.HasSystemd(m) {
+		if err := s.changes.Start(ctx, unitName(kindNode), restart); err != nil {
 			if s.state.identity.Cluster != "" {
-				return s.changes.undo(ctx, err)
+				return s.changes.Undo(ctx, err)
 			}
 			return j.rollBack(ctx, err, false)
 		}
@@ -87,7 +88,7 @@ func (j *joinSession) run(ctx context.Context) error {
 	if err := j.awaitReady(ctx); err != nil {
 		return err
 	}
-	if hasSystemd(m) {
+	if host.HasSystemd(m) {
 		s.restartFailingProxies(ctx)
 	}
 	return j.addMonitor(ctx)
@@ -370,14 +371,14 @@ func (j *joinSession) write() (changed bool, err error) {
 // switchMonitor makes the new monitor rebuild its registry. The node must not be restarted before then; see rebuild.go.
 // If the rebuild is rejected, the new settings are kept, because the operator needs them to force it.
 func (j *joinSession) switchMonitor(ctx context.Context) (err error) {
-	if hasSystemd(j.machine) {
-		if err := j.changes.start(ctx, unitName(kindNode), false); err != nil {
-			return j.changes.undo(ctx, err)
+	if host.HasSystemd(j.machine) {
+		if err := j.changes.Start(ctx, unitName(kindNode), false); err != nil {
+			return j.changes.Undo(ctx, err)
 		}
 	}
 	err = j.rebuild(ctx, j.leader(), j.lostCluster.isolatedNodes(), j.lostCluster.lostSettings())
 	if isMonitorAliveError(err) {
-		return j.changes.undo(ctx, err)
+		return j.changes.Undo(ctx, err)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nBefore you force it, run systemctl restart understudy-node here, "+
@@ -479,11 +480,11 @@ func (j *joinSession) nodePath() string { return "/v1/nodes/" + url.PathEscape(j
 // rollBack undoes the changes after a failure and returns cause. The node is kept if the cluster may depend on its
 // data. A registered node is removed from the cluster only if remove is set and the node is a new member.
 func (j *joinSession) rollBack(ctx context.Context, cause error, remove bool) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), host.UndoTimeout)
 	defer cancel()
 	keptErr := fmt.Errorf("%w\n%s remains set up and continues in the background. To wait for it again, rerun this command",
 		cause, j.plan.name)
-	if j.state.identity.Cluster != "" || !hasSystemd(j.machine) {
+	if j.state.identity.Cluster != "" || !host.HasSystemd(j.machine) {
 		return keptErr
 	}
 	node, err := j.registration(ctx)
@@ -496,16 +497,16 @@ func (j *joinSession) rollBack(ctx context.Context, cause error, remove bool) er
 		}
 	}
 	// The node can still register or become a primary until it has stopped, so check again afterwards.
-	if err := j.changes.systemctl(ctx, "stop", unitName(kindNode)); err != nil {
+	if err := j.changes.Systemctl(ctx, "stop", unitName(kindNode)); err != nil {
 		return errors.Join(keptErr, err)
 	}
 	for deadline := time.Now().Add(settleDelay); time.Now().Before(deadline); {
 		if node, err := j.registration(ctx); err == nil && node.Name == "" {
-			return j.changes.undo(ctx, cause)
+			return j.changes.Undo(ctx, cause)
 		}
 		_ = wake.Sleep(ctx, pollInterval) // The deadline bounds the loop.
 	}
-	return errors.Join(keptErr, j.changes.systemctl(ctx, "start", unitName(kindNode)))
+	return errors.Join(keptErr, j.changes.Systemctl(ctx, "start", unitName(kindNode)))
 }
 
 // registration returns the cluster's entry for this machine's data directory, or the zero value if there is none.

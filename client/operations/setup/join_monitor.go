@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
@@ -88,18 +89,18 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 	}
 	// Track these changes separately from the node's, because the cluster may depend on the node but not on the
 	// monitor.
-	c := &changes{machine: j.machine, out: j.out, undoMessage: "rolled back the changes for the monitor"}
+	c := &changes{host.Changes{Machine: j.machine, Out: j.out, UndoMessage: "rolled back the changes for the monitor"}}
 	restart, err := j.writeMonitor(c)
 	if err != nil {
 		return j.rollBackMonitor(ctx, c, err)
 	}
-	if restart && !hasSystemd(j.machine) {
+	if restart && !host.HasSystemd(j.machine) {
 		j.printStartCommand(kindMonitor)
 		j.printf("then rerun this command to add the monitor and the bucket")
 		return nil
 	}
 
-	if hasSystemd(j.machine) {
+	if host.HasSystemd(j.machine) {
 		if err := c.startMonitor(ctx, restart); err != nil {
 			return j.rollBackMonitor(ctx, c, err)
 		}
@@ -192,10 +193,10 @@ func (j *joinSession) keepMonitor(cause error) error {
 // rollBackMonitor undoes c and then the node's changes after a failure, and returns cause. The monitor is kept if the
 // cluster may depend on it; see the comment at the top of this file.
 func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), undoTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), host.UndoTimeout)
 	defer cancel()
 	keptErr, unit := j.keepMonitor(cause), unitName(kindMonitor)
-	if j.monitor.isMember || !hasSystemd(j.machine) {
+	if j.monitor.isMember || !host.HasSystemd(j.machine) {
 		return keptErr
 	}
 	isMember, err := j.isMonitorMember(ctx)
@@ -205,10 +206,10 @@ func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause 
 	if err != nil {
 		return keptErr
 	}
-	err = c.systemctl(ctx, "stop", unit)
+	err = c.Systemctl(ctx, "stop", unit)
 	for deadline := time.Now().Add(settleDelay); ; {
 		if isMember, listErr := j.isMonitorMember(ctx); err != nil || listErr != nil || isMember {
-			return errors.Join(keptErr, err, c.systemctl(ctx, "start", unit))
+			return errors.Join(keptErr, err, c.Systemctl(ctx, "start", unit))
 		}
 		if time.Now().After(deadline) {
 			break
@@ -217,7 +218,7 @@ func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause 
 	}
 	// Also discard data left by an earlier run. Planning verified that it belongs to no registry.
 	c.discardOnUndo(kindMonitor)
-	return j.rollBack(ctx, c.undo(ctx, cause), parent.Err() == nil)
+	return j.rollBack(ctx, c.Undo(ctx, cause), parent.Err() == nil)
 }
 
 // isMonitorMember reports whether the other monitor, which must have a leader, lists this machine's monitor as a member.

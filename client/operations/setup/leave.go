@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"understudy.example/client/operations/host"
 )
 
 const (
@@ -24,13 +26,13 @@ const (
 
 // Leave removes the machine's node and monitor from their cluster, stops them, and archives their files so that the
 // machine can join again. It deletes nothing, and can be rerun after an interruption.
-func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
+func Leave(ctx context.Context, m host.Machine, o Options, out io.Writer) error {
 	s, err := lockMachine(m, kindNode, out)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	archive, err := readOptional(m.Root(), leavingFile)
+	archive, err := host.ReadOptional(m.Root(), leavingFile)
 	hasData := s.state.hasRegistry || s.state.identity.Cluster != ""
 	switch {
 	case err != nil:
@@ -40,10 +42,10 @@ func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
 	case !hasData && !s.state.isNode() && !s.state.isMonitor() && s.state.secret == nil:
 		s.printf("this machine does not belong to a cluster")
 		return nil
-	case !hasSystemd(m):
+	case !host.HasSystemd(m):
 		return reject("leave requires systemd: run understudy node remove NAME or understudy monitor remove NAME, " +
 			"then stop the process and move its data directory away")
-	case s.state.identity.UUID == "" && s.changes.isActive(ctx, unitName(kindNode)):
+	case s.state.identity.UUID == "" && s.changes.IsActive(ctx, unitName(kindNode)):
 		// A drop-in has moved the data directory, so the checks that protect the last replica cannot run.
 		return reject("the node is running, but its data is not in %s: run understudy node remove NAME, "+
 			"then stop the node and move its data directory away", dataDir(kindNode))
@@ -55,7 +57,7 @@ func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
 			return err
 		}
 	}
-	if err := s.changes.writeFile(leavingFile, archive, 0o644); err != nil {
+	if err := s.changes.WriteFile(leavingFile, archive, 0o644); err != nil {
 		return err
 	}
 	return s.archive(ctx, archive)
@@ -65,7 +67,7 @@ func Leave(ctx context.Context, m Machine, o Options, out io.Writer) error {
 func (s *session) stop(ctx context.Context, units ...string) error {
 	for _, unit := range units {
 		for _, verb := range []string{"disable", "stop"} {
-			if err := s.changes.systemctl(ctx, verb, unit); err != nil && hasUnit(s.machine, unit) {
+			if err := s.changes.Systemctl(ctx, verb, unit); err != nil && host.HasUnit(s.machine, unit) {
 				return err
 			}
 		}
@@ -87,18 +89,18 @@ func (s *session) archive(ctx context.Context, name string) error {
 		if err != nil {
 			return fmt.Errorf("move the data in %s: %w", dir, err)
 		}
-		if exists(s.machine.Root(), dir+"/"+name) {
+		if host.Exists(s.machine.Root(), dir+"/"+name) {
 			s.printf("the %s's data is now in %s/%s", kind, dir, name)
 		}
 	}
 	for _, file := range []string{
 		defaultSecretFile, defaultBucketKeyFile, bucketURLFile, settingsFile(kindNode), settingsFile(kindMonitor),
 	} {
-		err := os.Rename(s.changes.path(file), s.changes.path(file+"."+name))
+		err := os.Rename(s.changes.Path(file), s.changes.Path(file+"."+name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if exists(s.machine.Root(), file+"."+name) {
+		if host.Exists(s.machine.Root(), file+"."+name) {
 			s.printf("%s is now %s.%s", file, file, name)
 		}
 	}
@@ -106,5 +108,5 @@ func (s *session) archive(ctx context.Context, name string) error {
 		s.printf("the secret is still in %s", s.state.secretFile)
 	}
 	s.printf("this machine has left its cluster, and its units are stopped and disabled")
-	return os.Remove(s.changes.path(leavingFile))
+	return os.Remove(s.changes.Path(leavingFile))
 }

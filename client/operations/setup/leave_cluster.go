@@ -53,7 +53,7 @@ func (s *session) deregister(ctx context.Context, o Options, archive string) err
 			"add another one first, see /usr/share/understudy/docs/installation.md#multiple-monitors. %s", local.Name, abandonAdvice)
 	case reachable <= len(others)/2:
 		return reject("the monitors would have no quorum without %s: start the others first", local.Name)
-	case hasWitness && checkRedundancy(status) != nil && s.changes.isActive(ctx, unitName(kindMonitor)):
+	case hasWitness && checkRedundancy(status) != nil && s.changes.IsActive(ctx, unitName(kindMonitor)):
 		return reject("the other monitor could not continue without %s: %v", local.Name, checkRedundancy(status))
 	}
 	if err := s.removeNode(ctx, others, o.Force); err != nil {
@@ -187,7 +187,7 @@ func (s *session) removeLocalMonitor(ctx context.Context, name string, others []
 		if time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
 			// The monitor is still a voter, and the cluster may need it for a quorum.
 			return errors.Join(fmt.Errorf("remove monitor %s: %w", name, err),
-				s.changes.start(context.WithoutCancel(ctx), unitName(kindMonitor), false))
+				s.changes.Start(context.WithoutCancel(ctx), unitName(kindMonitor), false))
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -210,7 +211,7 @@ type joinFacts struct {
 	networks     []netip.Prefix
 	source       netip.Addr // source address for the route to the monitor
 
-	lifetimes map[netip.Addr]Lifetime
+	lifetimes map[netip.Addr]host.Lifetime
 }
 
 // planNode computes the node's settings, or returns an error if it cannot join.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -40,7 +41,7 @@ func TestPlanNode_FollowsClusterPorts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			j := factsWithAddresses(tt.monitor, tt.nodes)
 			j.options = tt.options
-			j.state.node.text = tt.settings
+			j.state.node.text = host.EnvFile(tt.settings)
 
 			p, err := j.planNode()
 			require.NoError(t, err)

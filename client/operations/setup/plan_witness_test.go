@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -163,7 +164,7 @@ func TestDescribeFailover_ReportsRequiredMachine(t *testing.T) {
 
 func TestCheckInit_AllowsRerunWithSameAddress(t *testing.T) {
 	text := keyListen + "=10.0.0.1:9001\n" + keyPeers + "=m1=10.0.0.1:9001,m2=10.0.0.2:8081\n" + keySecretFile + "=s\n"
-	st := state{monitor: settings{kindMonitor, text}, hasRegistry: true}
+	st := state{monitor: settings{kindMonitor, host.EnvFile(text)}, hasRegistry: true}
 	for _, listen := range []string{"10.0.0.1", ":9001", "10.0.0.1:9001"} {
 		require.NoError(t, checkInit(st, Options{Listen: listen}, false, true))
 		require.ErrorContains(t, checkInit(st, Options{Listen: listen}, false, false), "configured manually")
@@ -175,18 +176,18 @@ func TestCheckInit_AllowsRerunWithSameAddress(t *testing.T) {
 
 // rootedMachine is a Machine that provides only a file system root.
 type rootedMachine struct {
-	Machine
+	host.Machine
 	root string
 }
 
 func (r rootedMachine) Root() string { return r.root }
 
 func TestInstallBucket_RestrictsExistingKeyFile(t *testing.T) {
-	c := &changes{machine: rootedMachine{root: t.TempDir()}, out: io.Discard}
-	require.NoError(t, c.writeFile(defaultBucketKeyFile, testBucket().Key, 0o644))
+	c := &changes{host.Changes{Machine: rootedMachine{root: t.TempDir()}, Out: io.Discard}}
+	require.NoError(t, c.WriteFile(defaultBucketKeyFile, testBucket().Key, 0o644))
 	_, _, err := c.installBucket(state{}, settings{kind: kindMonitor}, testBucket())
 	require.NoError(t, err)
-	info, err := os.Stat(c.path(defaultBucketKeyFile))
+	info, err := os.Stat(c.Path(defaultBucketKeyFile))
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 }

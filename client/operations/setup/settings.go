@@ -3,11 +3,10 @@ package setup
 import (
 	"cmp"
 	"net"
-	"regexp"
 	"slices"
 	"strings"
 
-	"understudy.example/pkg/sys/envfile"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -41,49 +40,24 @@ const unknownPeer = "unknown=second-machine.invalid:8081"
 
 // settings holds the contents of monitor.env or node.env, in the format of package envfile.
 type settings struct {
-	kind string // kindMonitor or kindNode
-	text string // empty if the file does not exist
-}
-
-// readEnvFile returns the text of a settings file, or "" if it does not exist.
-func readEnvFile(root, name string) (string, error) {
-	text, err := readOptional(root, name)
-	return envfile.Text([]byte(text)), err
+	kind string       // kindMonitor or kindNode
+	text host.EnvFile // empty if the file does not exist
 }
 
 // setting is a variable assignment. The value must not require quoting.
 type setting struct{ key, value string }
 
 // get returns the value of the last assignment to key, or "" if there is none.
-func (s settings) get(key string) string { return s.variables()[key].Value }
-
-func (s settings) variables() map[string]envfile.Entry {
-	return envfile.Variables(envfile.Parse(s.text))
-}
+func (s settings) get(key string) string { return s.text.Get(key) }
 
 // list returns the elements of a comma-separated variable.
 func (s settings) list(key string) []string {
 	return strings.Fields(strings.ReplaceAll(s.get(key), ",", " "))
 }
 
-// with returns a copy of s with v applied. It replaces the effective assignment, or else the package's commented-out
-// line, so that the value stays next to its documentation. Other lines are preserved.
+// with returns a copy of s with v applied.
 func (s settings) with(v setting) settings {
-	line := v.key + "=" + v.value + "\n"
-	if old, ok := s.variables()[v.key]; ok {
-		return settings{s.kind, s.text[:old.Start] + line + s.text[old.End:]}
-	}
-
-	commented := regexp.MustCompile(`(?m)^[ \t]*#` + v.key + `[ \t]*=.*\n?`)
-	if all := commented.FindAllStringIndex(s.text, -1); all != nil {
-		last := all[len(all)-1]
-		return settings{s.kind, s.text[:last[0]] + line + s.text[last[1]:]}
-	}
-
-	if s.text != "" && !strings.HasSuffix(s.text, "\n") {
-		line = "\n" + line
-	}
-	return settings{s.kind, s.text + line}
+	return settings{s.kind, s.text.With(v.key, v.value)}
 }
 
 // listen returns the daemon's listen address.

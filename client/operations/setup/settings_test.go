@@ -4,10 +4,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/operations/host"
 )
 
 func TestSettings_ChangeOnlyOneLine(t *testing.T) {
-	for before, after := range map[string]string{
+	for before, after := range map[host.EnvFile]host.EnvFile{
 		"":                      "A=new\n",
 		"B=1":                   "B=1\nA=new\n",
 		"# about\n#A=x\nAB=1\n": "# about\nA=new\nAB=1\n",

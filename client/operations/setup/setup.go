@@ -1,14 +1,15 @@
 // Package setup configures a machine as a cluster's monitor ([Init]) or node ([Join]). Both commands write the same
 // files that an operator would write by hand, and start the packaged systemd units. [CurrentToken] and [LoadAccess] read
-// those files back. [InstallProxy] sets up an application's host in the same way.
+// those files back. Package proxysetup installs an application's proxy, and needs only [Membership] from this one.
 //
 // The commands run all preflight checks before they modify anything, then write the files, start the daemons and wait.
 // Every step is idempotent, so a command can be rerun, even after being killed. If a step fails, the earlier steps are
 // rolled back unless the cluster already depends on them.
 //
 // Start with init.go and join.go, whose decisions are pure functions in plan.go and progress.go. state.go reads the
-// machine's files, and change.go writes them. cluster.go queries the cluster, and rebuild.go replaces a lost registry.
-// For two machines with a witness, plan_witness.go makes the decisions and join_monitor.go adds the second monitor.
+// machine's files, and daemon_changes.go writes them. cluster.go queries the cluster, and rebuild.go replaces a lost
+// registry. For two machines with a witness, plan_witness.go makes the decisions and join_monitor.go adds the second
+// monitor.
 //
 // init.go contains the steps common to every init. init_witness.go sets up the first of two machines, init_replace.go
 // replaces a lost monitor, and init_address.go chooses or moves the monitor's address.
@@ -16,10 +17,9 @@
 // leave.go archives the machine's files after leave_cluster.go has removed its daemons from the cluster. clone.go
 // recognizes a copy of another machine, and clone_proxies.go stops or restarts the proxies that were copied with it.
 //
-// The commands run as root. Only root can write their directories in /etc and /run, and all other files are opened with
-// package safepath.
+// The commands run as root, and change the machine through package host.
 //
-// The package may import pkg and the CLI's other packages, except cli.
+// The package may import pkg and the CLI's other packages, except cli and proxysetup.
 package setup
 
 import (
@@ -30,13 +30,12 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -70,10 +69,9 @@ type Options struct {
 
 // session holds the state of one command invocation.
 type session struct {
-	machine Machine
+	machine host.Machine
 	state   state // before any changes
 	out     io.Writer
-	lock    io.Closer
 	changes changes
 
 	// Set by useSecret.
@@ -85,30 +83,20 @@ type session struct {
 
 // newSession verifies that a daemon of the given kind can be set up, and reads the machine's state. The caller must
 // call close.
-func newSession(m Machine, kind string, out io.Writer) (*session, error) {
-	if exists(m.Root(), leavingFile) {
+func newSession(m host.Machine, kind string, out io.Writer) (*session, error) {
+	if host.Exists(m.Root(), leavingFile) {
 		return nil, reject("this machine has not finished leaving its cluster: rerun understudy leave")
 	}
 	return lockMachine(m, kind, out)
 }
 
 // lockMachine is like [newSession], but also accepts a machine that has not finished leaving its cluster.
-func lockMachine(m Machine, kind string, out io.Writer) (*session, error) {
-	if !m.IsRoot() {
-		return nil, reject("only root can set up a machine: rerun the command with sudo")
-	}
-	if hasSystemd(m) && !hasUnit(m, unitName(kind)) {
-		return nil, reject("this machine has no unit %s: install the package first, with apt install ./understudy_*.deb",
-			unitName(kind))
-	}
-	lock, err := disk.OS().Lock("", filepath.Join(m.Root(), lockFile))
-	if errors.Is(err, disk.ErrLocked) {
-		return nil, reject("another init, join, leave or proxy command is running on this machine: wait for it to finish")
-	}
+func lockMachine(m host.Machine, kind string, out io.Writer) (*session, error) {
+	s := &session{machine: m, out: out, changes: changes{host.Changes{Machine: m, Out: out}}}
+	err := s.changes.Lock(unitName(kind))
 	if err != nil {
 		return nil, err
 	}
-	s := &session{machine: m, out: out, lock: lock, changes: changes{machine: m, out: out}}
 	if s.state, err = readState(m.Root()); err != nil {
 		s.close()
 		return nil, err
@@ -121,12 +109,7 @@ func (s *session) close() {
 	if s.http != nil {
 		s.http.CloseIdleConnections()
 	}
-	for _, f := range s.changes.open {
-		_ = f.Close() // Its changes were synced.
-	}
-	if s.lock != nil {
-		_ = s.lock.Close() // Nothing was written to the file.
-	}
+	s.changes.Close()
 }
 
 // printf prints a line for the operator. It ignores errors, because a closed output must not interrupt the setup.
@@ -164,14 +147,14 @@ func (s *session) ownsPort(ctx context.Context, current settings, listen string)
 	if current.get(keyListen) != listen {
 		return false
 	}
-	return s.changes.isActive(ctx, unitName(current.kind)) || s.query(ctx, localAddress(listen)).err == nil
+	return s.changes.IsActive(ctx, unitName(current.kind)) || s.query(ctx, localAddress(listen)).err == nil
 }
 
 // writeSettings writes the secret if it is missing, and applies values to a daemon's settings. It reports whether the
 // settings changed.
 func (s *session) writeSettings(current settings, values ...setting) (changed bool, err error) {
 	if s.state.secret == nil {
-		if err := s.changes.writeFile(s.state.secretFile, strings.Join(s.secret, "\n")+"\n", 0o600); err != nil {
+		if err := s.changes.WriteFile(s.state.secretFile, strings.Join(s.secret, "\n")+"\n", 0o600); err != nil {
 			return false, err
 		}
 		s.printf("wrote the cluster's secret to %s", s.state.secretFile)

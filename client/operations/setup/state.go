@@ -10,9 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/client/internal/safepath"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/sys/version"
 )
 
@@ -26,7 +25,6 @@ const (
 const (
 	defaultSecretFile = "/etc/understudy/secret"
 	backupTimer       = "understudy-backup.timer"
-	lockFile          = "/run/understudy-setup.lock"
 
 	defaultBucketKeyFile = "/etc/understudy/bucket-key"
 	probeKeyFile         = "/run/understudy-setup.key"
@@ -74,14 +72,14 @@ func readState(root string) (state, error) {
 	if err != nil {
 		return st, err
 	}
-	text, err := readOptional(root, st.secretFile)
+	text, err := host.ReadOptional(root, st.secretFile)
 	if err != nil {
 		return st, err
 	}
 	if text != "" {
 		st.secret = strings.Fields(text)
 	}
-	st.hasRegistry = exists(root, dataDir(kindMonitor)+"/registry.db")
+	st.hasRegistry = host.Exists(root, dataDir(kindMonitor)+"/registry.db")
 	if st.bucket, err = readBucketFiles(root, st.monitor.get(keyBucketKeyFile)); err != nil {
 		return st, err
 	}
@@ -103,15 +101,15 @@ func readBucketFiles(root, keyFile string) (Bucket, error) {
 	if keyFile == "" {
 		return Bucket{}, nil
 	}
-	url, urlErr := readOptional(root, bucketURLFile)
-	key, keyErr := readOptional(root, keyFile)
+	url, urlErr := host.ReadOptional(root, bucketURLFile)
+	key, keyErr := host.ReadOptional(root, keyFile)
 	return Bucket{URL: strings.TrimSpace(url), Key: key}, cmp.Or(urlErr, keyErr)
 }
 
 // readSettings reads only the part of the state needed to locate the cluster.
 func readSettings(root string) (state, error) {
-	monitor, monitorErr := readEnvFile(root, settingsFile(kindMonitor))
-	node, nodeErr := readEnvFile(root, settingsFile(kindNode))
+	monitor, monitorErr := host.ReadEnvFile(root, settingsFile(kindMonitor))
+	node, nodeErr := host.ReadEnvFile(root, settingsFile(kindNode))
 	st := state{monitor: settings{kindMonitor, monitor}, node: settings{kindNode, node}}
 	st.secretFile = cmp.Or(st.configuredSecretFile(), defaultSecretFile)
 	var cache struct{ Monitors []string }
@@ -131,7 +129,7 @@ func readIdentity(root string) (id identity, err error) {
 // replaced atomically, so they are safe to read while the node is running.
 func readNodeFile(root, name string, v any) error {
 	name = dataDir(kindNode) + "/" + name
-	text, err := readOptional(root, name)
+	text, err := host.ReadOptional(root, name)
 	if err != nil || text == "" {
 		return err
 	}
@@ -139,13 +137,6 @@ func readNodeFile(root, name string, v any) error {
 		return fmt.Errorf("%s is corrupt (%w): move the contents of its directory away", name, err)
 	}
 	return nil
-}
-
-// readOptional returns a file's text, or "" if it does not exist.
-func readOptional(root, name string) (string, error) {
-	data, err := safepath.ReadFile(filepath.Join(root, name))
-	text, _ := textfile.Decode(data) // The parsers reject an invalid byte, unless it is in a comment.
-	return string(text), ignoreMissing(err)
 }
 
 func (s state) isMonitor() bool { return s.monitor.get(keyListen) != "" }
@@ -213,7 +204,7 @@ var ErrNotRoot = errors.New("only root can read the settings of this machine's c
 func LoadAccess(root string) (Access, error) {
 	st, err := readSettings(root)
 	switch {
-	case errors.Is(err, fs.ErrPermission) && exists(root, defaultSecretFile):
+	case errors.Is(err, fs.ErrPermission) && host.Exists(root, defaultSecretFile):
 		return Access{}, ErrNotRoot
 	case errors.Is(err, fs.ErrPermission):
 		return Access{}, nil // The package installs these files even on a machine that is not set up.

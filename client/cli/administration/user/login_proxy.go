@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"understudy.example/client/cli/framework"
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/secure"
@@ -21,7 +21,7 @@ func (w *loginWriter) chooseLocalProxy(ctx context.Context, s framework.Session)
 	}
 
 	user := w.login.User
-	w.login.Proxy = secure.LocalProxy{Port: setup.DerivedPort(user), Password: rand.Text()}
+	w.login.Proxy = secure.LocalProxy{Port: proxysetup.DerivedPort(user), Password: rand.Text()}
 	w.proxyChanged = true
 
 	users, err := s.Monitors.Users(ctx)
@@ -42,14 +42,14 @@ func ChooseProxyPort(user string, users []wire.UserStatus) uint16 {
 	taken := map[uint16]bool{}
 	for _, other := range users {
 		if other.Name != user {
-			taken[setup.DerivedPort(other.Name)] = true
+			taken[proxysetup.DerivedPort(other.Name)] = true
 		}
 	}
 	if len(taken) == 0 {
 		return netip.MustParseAddrPort(proxy.DefaultAddress).Port()
 	}
 
-	port := setup.DerivedPort(user)
+	port := proxysetup.DerivedPort(user)
 	for taken[port] {
 		port++
 	}

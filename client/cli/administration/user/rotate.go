@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/cli/framework"
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/wire"
@@ -91,7 +91,7 @@ func checkNotProxyUser(ctx context.Context, s framework.Session, user string) er
 
 	// The status lacks the proxies that no node watches.
 	if s.Machine != nil {
-		if name := setup.ProxyOfUser(s.Machine, user); name != "" {
+		if name := proxysetup.NameOfUser(s.Machine, user); name != "" {
 			return reject(name, "this machine")
 		}
 	}

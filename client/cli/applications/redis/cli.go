@@ -13,7 +13,7 @@ import (
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/operations/program"
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 )
 
 // cliCommand implements redis cli.
@@ -45,7 +45,7 @@ show. The exit code is that of redis-cli.`,
 
 // Run replaces this process with redis-cli, which then has the terminal and the signals to itself.
 func (c *cliCommand) Run(_ context.Context, s framework.Session) error {
-	redisURL, err := setup.ProxyURL(s.Machine, c.operands[0])
+	redisURL, err := proxysetup.URL(s.Machine, c.operands[0])
 	if err != nil {
 		return err
 	}

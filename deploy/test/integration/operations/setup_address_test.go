@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -32,7 +33,7 @@ func TestJoin_MovesStandby(t *testing.T) {
 		two.powerOff()
 		lost := time.Now()
 		two = two.withDiskAt("10.0.0.52")
-		two.lifetime = setup.Leased
+		two.lifetime = host.Leased
 		out := two.mustJoin(setup.Options{}, two.token())
 		require.Contains(t, out, "warning: 10.0.0.52 was assigned dynamically")
 		require.Contains(t, out, "waiting: the monitor admits two at 10.0.0.52:8080")

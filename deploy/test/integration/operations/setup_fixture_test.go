@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/setup"
 	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
@@ -63,7 +64,7 @@ func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 	})
 }
 
-// setupMachine implements [setup.Machine]. Its fake systemd runs real daemons configured from the files under its root
+// setupMachine implements [host.Machine]. Its fake systemd runs real daemons configured from the files under its root
 // directory.
 type setupMachine struct {
 	env            *setupEnv
@@ -72,7 +73,7 @@ type setupMachine struct {
 	processes      map[string]*framework.Process // by unit
 	enabled        map[string]bool
 	starts         int
-	lifetime       setup.Lifetime // lifetime of ip
+	lifetime       host.Lifetime // lifetime of ip
 	// commandHook, if set, is called before each command and can make it fail.
 	commandHook func(command string) error
 }
@@ -125,8 +126,8 @@ func (s *setupMachine) Networks() ([]netip.Prefix, error) {
 	return []netip.Prefix{netip.MustParsePrefix(s.ip + "/24")}, nil
 }
 
-func (s *setupMachine) Lifetimes() map[netip.Addr]setup.Lifetime {
-	return map[netip.Addr]setup.Lifetime{netip.MustParseAddr(s.ip): s.lifetime}
+func (s *setupMachine) Lifetimes() map[netip.Addr]host.Lifetime {
+	return map[netip.Addr]host.Lifetime{netip.MustParseAddr(s.ip): s.lifetime}
 }
 
 func (s *setupMachine) SourceAddr(context.Context, string) (netip.Addr, error) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/client/operations/setup"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
@@ -21,12 +22,12 @@ import (
 // The owner of a staging clone responds to the proxy's rejection by removing it and installing it again.
 func TestSetupProxy_OnCloneKeepsUserOfOriginal(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		url := one.mustInstall(setup.ProxyOptions{})
+		url := one.mustInstall(proxysetup.Options{})
 		one.requireVisit(url, 1)
 
 		clone := one.cloneAt("10.0.0.61")
 		clone.mustRemove()
-		_, _, err := clone.install(t.Context(), setup.ProxyOptions{})
+		_, _, err := clone.install(t.Context(), proxysetup.Options{})
 		require.ErrorContains(t, err, "On a clone, run understudy leave")
 
 		time.Sleep(10 * time.Second)
@@ -44,7 +45,7 @@ func (readdressed) Networks() ([]netip.Prefix, error) {
 // The node keeps sending heartbeats after DHCP has changed the machine's address.
 func TestLeave_KeepsProxiesAfterAddressChange(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, _, two proxyMachine) {
-		two.mustInstall(setup.ProxyOptions{})
+		two.mustInstall(proxysetup.Options{})
 
 		var out strings.Builder
 		err := setup.Leave(t.Context(), readdressed{two}, setup.Options{Force: true}, &out)
@@ -63,10 +64,10 @@ func (m proxyMachine) sharedLogin() *secure.LoginFile {
 func TestRotateProxy_SurvivesOldLoginFile(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
 		login := one.sharedLogin()
-		one.mustInstall(setup.ProxyOptions{Login: login})
+		one.mustInstall(proxysetup.Options{Login: login})
 		url := one.mustRotate("")
 
-		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{Login: login}))
+		require.Equal(t, url, one.mustInstall(proxysetup.Options{Login: login}))
 		require.NoError(t, one.finishRotation())
 		one.requireVisit(url, 1)
 	})
@@ -75,7 +76,7 @@ func TestRotateProxy_SurvivesOldLoginFile(t *testing.T) {
 // The same happens with a name, if the original command line had --local-password-file.
 func TestRotateProxy_SurvivesOriginalCommand(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		original := setup.ProxyOptions{Password: framework.ProxyPassword}
+		original := proxysetup.Options{Password: framework.ProxyPassword}
 		one.mustInstall(original)
 		url := one.mustRotate("the-new-shared-password")
 
@@ -88,8 +89,8 @@ func TestRotateProxy_SurvivesOriginalCommand(t *testing.T) {
 // redis cli dials the address in this URL, which only containers may be able to resolve.
 func TestProxyURL_HasLocalAddress(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		one.mustInstall(setup.ProxyOptions{Flags: map[string]string{"expose-as": "host.docker.internal:7379"}})
-		url, err := setup.ProxyURL(one, "shop")
+		one.mustInstall(proxysetup.Options{Flags: map[string]string{"expose-as": "host.docker.internal:7379"}})
+		url, err := proxysetup.URL(one, "shop")
 		require.NoError(t, err)
 		require.Contains(t, url, one.proxyAddress())
 	})
@@ -105,10 +106,10 @@ func TestRemoveProxy_NamesMap(t *testing.T) {
 		request := wire.UserRequest{Name: "shop", Permission: protocol.PermWrite, Map: login.Map}
 		require.NoError(t, small.call(http.MethodPost, wire.PathUsers, request, &user))
 		login.Password = user.Password
-		one.requireVisit(one.mustInstall(setup.ProxyOptions{Login: login}), 1)
+		one.requireVisit(one.mustInstall(proxysetup.Options{Login: login}), 1)
 
 		var out strings.Builder
-		require.NoError(t, setup.RemoveProxy(t.Context(), one, "shop", &out))
+		require.NoError(t, proxysetup.Remove(t.Context(), one, "shop", &out))
 		require.Contains(t, out.String(), "--map default")
 	})
 }
@@ -118,11 +119,11 @@ func TestRemoveProxy_WarnsOfDeadManSwitch(t *testing.T) {
 	for checked, wantsWarning := range map[string]bool{"shop": true, "shop2": false} {
 		t.Run(checked, func(t *testing.T) {
 			withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-				one.mustInstall(setup.ProxyOptions{})
+				one.mustInstall(proxysetup.Options{})
 				one.write("etc/cron.d/understudy", "* * * * * root (. /etc/understudy-proxy/"+checked+"/redis.env && understudy health)\n")
 
 				var out strings.Builder
-				require.NoError(t, setup.RemoveProxy(t.Context(), one, "shop", &out))
+				require.NoError(t, proxysetup.Remove(t.Context(), one, "shop", &out))
 				require.Equal(t, wantsWarning, strings.Contains(out.String(), "dead man's switch"), out.String())
 			})
 		})
@@ -132,18 +133,18 @@ func TestRemoveProxy_WarnsOfDeadManSwitch(t *testing.T) {
 // systemctl shows the name of the units.
 func TestRemoveProxy_AcceptsNameOfUnits(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
-		one.mustInstall(setup.ProxyOptions{}) // It serves the readiness check of the other.
-		o := setup.ProxyOptions{
+		one.mustInstall(proxysetup.Options{}) // It serves the readiness check of the other.
+		o := proxysetup.Options{
 			Name: "shop.example.com", Listen: []string{"127.0.0.1:7400"}, CheckFlags: func(_, _ []string) error { return nil },
 		}
 		one.write("var/lib/understudy-proxy/"+string(proxyunit.InstanceFor(o.Name))+"/local-password", framework.ProxyPassword)
-		_, err := setup.InstallProxy(t.Context(), one, o, io.Discard)
+		_, err := proxysetup.Install(t.Context(), one, o, io.Discard)
 		require.NoError(t, err)
 
-		require.ErrorContains(t, setup.RemoveProxy(t.Context(), one, "typo", io.Discard), o.Name)
+		require.ErrorContains(t, proxysetup.Remove(t.Context(), one, "typo", io.Discard), o.Name)
 
 		var out strings.Builder
-		require.NoError(t, setup.RemoveProxy(t.Context(), one, string(proxyunit.InstanceFor(o.Name)), &out))
+		require.NoError(t, proxysetup.Remove(t.Context(), one, string(proxyunit.InstanceFor(o.Name)), &out))
 		require.False(t, small.hasUser("shop.example.com.one"), "%v\n%s", err, &out)
 	})
 }

@@ -13,6 +13,7 @@ import (
 	redigo "github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/client/operations/setup"
 )
 
@@ -24,7 +25,7 @@ func (m proxyMachine) leave() error {
 func TestLeave_RetiresProxiesOfClone(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
 		for i, original := range []proxyMachine{one, small} {
-			url := original.mustInstall(setup.ProxyOptions{})
+			url := original.mustInstall(proxysetup.Options{})
 
 			for step := 1; ; step++ {
 				clone := original.cloneAt("10.0.0.61")
@@ -48,13 +49,13 @@ func TestLeave_RetiresProxiesOfClone(t *testing.T) {
 
 func TestLeave_KeepsProxiesOfOtherMachines(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, two proxyMachine) {
-		url := two.mustInstall(setup.ProxyOptions{})
+		url := two.mustInstall(proxysetup.Options{})
 		require.NoError(t, two.leave())
 		two.requireVisit(url, 1)
 
 		// This machine has only changed its address.
 		two.mustJoin(setup.Options{}, small.token())
-		one.mustInstall(setup.ProxyOptions{})
+		one.mustInstall(proxysetup.Options{})
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		moved := one.cloneAt("10.0.0.61")
@@ -84,8 +85,8 @@ func (m proxyMachine) bootProxy() {
 // A lost machine is replaced with a snapshot of the other, whose cluster files were moved away.
 func TestInstallProxy_ReplacesLoginOfAnotherNode(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, two proxyMachine) {
-		one.mustInstall(setup.ProxyOptions{})
-		url := two.mustInstall(setup.ProxyOptions{})
+		one.mustInstall(proxysetup.Options{})
+		url := two.mustInstall(proxysetup.Options{})
 		one.powerOff()
 
 		replacement := two.cloneAt("10.0.0.61")
@@ -94,7 +95,7 @@ func TestInstallProxy_ReplacesLoginOfAnotherNode(t *testing.T) {
 		replacement.bootProxy()
 		replacement.mustJoin(setup.Options{Name: "one", Replace: true}, small.token())
 
-		require.Equal(t, url, replacement.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, url, replacement.mustInstall(proxysetup.Options{}))
 		require.Contains(t, replacement.read(shopLogin), "shop.one")
 		replacement.requireVisit(url, 1)
 		two.requireVisit(url, 2)
@@ -104,7 +105,7 @@ func TestInstallProxy_ReplacesLoginOfAnotherNode(t *testing.T) {
 // A server is moved by copying it, and the copy boots while the original still runs.
 func TestJoin_RestartsOnlyRejectingProxy(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
-		url := two.mustInstall(setup.ProxyOptions{})
+		url := two.mustInstall(proxysetup.Options{})
 		early := two.cloneAt("10.0.0.61")
 		early.bootProxy()
 		two.powerOff()
@@ -127,7 +128,7 @@ func TestLeave_AsksBeforeStoppingProxyWithClients(t *testing.T) {
 	for _, isConfirmed := range []bool{false, true} {
 		t.Run(fmt.Sprint("confirmed=", isConfirmed), func(t *testing.T) {
 			withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
-				url := two.mustInstall(setup.ProxyOptions{})
+				url := two.mustInstall(proxysetup.Options{})
 				two.controlNode("stop")
 				two.withDiskAt("10.0.0.61").mustJoin(setup.Options{ConfirmStopped: true}, small.token())
 				two.requireVisit(url, 1)
@@ -154,7 +155,7 @@ func TestLeave_AsksBeforeStoppingProxyWithClients(t *testing.T) {
 // The application that stays on the machine is stopped or idle, so nothing shows that its proxy is still needed.
 func TestLeave_KeepsIdleProxyIfTold(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
-		url := two.mustInstall(setup.ProxyOptions{})
+		url := two.mustInstall(proxysetup.Options{})
 		two.controlNode("stop")
 		two.withDiskAt("10.0.0.61").mustJoin(setup.Options{ConfirmStopped: true}, small.token())
 

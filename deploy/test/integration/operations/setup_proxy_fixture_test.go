@@ -16,7 +16,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
@@ -136,7 +136,7 @@ func (m proxyMachine) startProxy() {
 }
 
 // install installs the proxy shop, by name unless o has a login.
-func (m proxyMachine) install(ctx context.Context, o setup.ProxyOptions) (redisURL, output string, err error) {
+func (m proxyMachine) install(ctx context.Context, o proxysetup.Options) (redisURL, output string, err error) {
 	if o.Login == nil {
 		o.Name = "shop"
 	}
@@ -144,11 +144,11 @@ func (m proxyMachine) install(ctx context.Context, o setup.ProxyOptions) (redisU
 	o.CheckLogin = func(context.Context, string) error { return nil }
 
 	var out strings.Builder
-	redisURL, err = setup.InstallProxy(ctx, m, o, &out)
+	redisURL, err = proxysetup.Install(ctx, m, o, &out)
 	return redisURL, out.String(), err
 }
 
-func (m proxyMachine) mustInstall(o setup.ProxyOptions) (redisURL string) {
+func (m proxyMachine) mustInstall(o proxysetup.Options) (redisURL string) {
 	m.env.t.Helper()
 	redisURL, _, err := m.install(m.env.t.Context(), o)
 	require.NoError(m.env.t, err)
@@ -160,7 +160,7 @@ func (m proxyMachine) mustInstall(o setup.ProxyOptions) (redisURL string) {
 func (m proxyMachine) requireInstallFails(wantText string) {
 	m.env.t.Helper()
 	before, starts := m.snapshot(), m.starts
-	_, _, err := m.install(m.env.t.Context(), setup.ProxyOptions{})
+	_, _, err := m.install(m.env.t.Context(), proxysetup.Options{})
 	require.ErrorContains(m.env.t, err, wantText)
 	require.Equal(m.env.t, before, m.snapshot())
 	require.Equal(m.env.t, starts, m.starts)

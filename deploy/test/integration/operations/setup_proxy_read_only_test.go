@@ -7,7 +7,7 @@ import (
 	redigo "github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
@@ -37,10 +37,10 @@ func TestSetupProxy_KeepsProxyReadOnly(t *testing.T) {
 		}
 
 		login.Password = newReadOnlyPassword()
-		require.Error(t, set(one.mustInstall(setup.ProxyOptions{Login: login})))
+		require.Error(t, set(one.mustInstall(proxysetup.Options{Login: login})))
 
 		newReadOnlyPassword() // This machine is forgotten.
-		_, _, err = one.install(t.Context(), setup.ProxyOptions{})
+		_, _, err = one.install(t.Context(), proxysetup.Options{})
 		require.ErrorContains(t, err, "would give it write access")
 	})
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
@@ -18,7 +18,7 @@ import (
 
 func (m proxyMachine) remove() (output string, err error) {
 	var out strings.Builder
-	err = setup.RemoveProxy(m.env.t.Context(), m, "shop", &out)
+	err = proxysetup.Remove(m.env.t.Context(), m, "shop", &out)
 	return out.String(), err
 }
 
@@ -45,10 +45,10 @@ func (m proxyMachine) hasUser(name string) bool {
 // The removal is killed before each of its commands in turn.
 func TestRemoveProxy_ResumesAfterKill(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, two proxyMachine) {
-		otherURL := two.mustInstall(setup.ProxyOptions{})
+		otherURL := two.mustInstall(proxysetup.Options{})
 
 		for step := 1; ; step++ {
-			one.requireVisit(one.mustInstall(setup.ProxyOptions{}), step)
+			one.requireVisit(one.mustInstall(proxysetup.Options{}), step)
 			if one.killBefore(step, func() { _, _ = one.remove() }) {
 				two.requireVisit(otherURL, step+1)
 				break
@@ -68,11 +68,11 @@ func TestRemoveProxy_KeepsUserThatOthersMayNeed(t *testing.T) {
 		login, err := secure.ReadLoginFile(two.addApplication("shop"))
 		require.NoError(t, err)
 		login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
-		two.mustInstall(setup.ProxyOptions{Login: login})
+		two.mustInstall(proxysetup.Options{Login: login})
 		require.Contains(t, two.mustRemove(), "understudy user remove shop ")
 		require.True(t, small.hasUser("shop"))
 
-		url := one.mustInstall(setup.ProxyOptions{})
+		url := one.mustInstall(proxysetup.Options{})
 		require.Contains(t, one.cloneAt("10.0.0.61").mustRemove(), "understudy user remove shop.one")
 		one.requireVisit(url, 1)
 
@@ -84,7 +84,7 @@ func TestRemoveProxy_KeepsUserThatOthersMayNeed(t *testing.T) {
 
 func TestRemoveProxy_FollowsNoLink(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		one.mustInstall(setup.ProxyOptions{})
+		one.mustInstall(proxysetup.Options{})
 		link := filepath.Join(one.root, filepath.Dir(shopPassword), "planted")
 		require.NoError(t, os.Symlink(filepath.Join(one.root, "etc/understudy"), link))
 

@@ -12,13 +12,13 @@ import (
 	redigo "github.com/gomodule/redigo/redis"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/client/operations/setup"
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/transport/secure"
 )
 
 func (m proxyMachine) rotate(password string) (redisURL string, err error) {
-	return setup.RotateProxyPassword(m.env.t.Context(), m, "shop", setup.NewPasswords{Local: password}, io.Discard)
+	return proxysetup.RotatePassword(m.env.t.Context(), m, "shop", proxysetup.NewPasswords{Local: password}, io.Discard)
 }
 
 func (m proxyMachine) mustRotate(password string) (redisURL string) {
@@ -27,14 +27,14 @@ func (m proxyMachine) mustRotate(password string) (redisURL string) {
 	redisURL, err := m.rotate(password)
 	require.NoError(t, err)
 
-	saved, err := setup.ProxyURL(m, "shop")
+	saved, err := proxysetup.URL(m, "shop")
 	require.NoError(t, err)
 	require.Equal(t, redisURL, saved)
 	return redisURL
 }
 
 func (m proxyMachine) finishRotation() error {
-	return setup.FinishProxyRotation(m.env.t.Context(), m, "shop", io.Discard)
+	return proxysetup.FinishRotation(m.env.t.Context(), m, "shop", io.Discard)
 }
 
 func (m proxyMachine) requireWrongPassword(redisURL string) {
@@ -45,7 +45,7 @@ func (m proxyMachine) requireWrongPassword(redisURL string) {
 
 func TestRotateProxy_AcceptsBothPasswordsUntilFinished(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, two proxyMachine) {
-		old := one.mustInstall(setup.ProxyOptions{})
+		old := one.mustInstall(proxysetup.Options{})
 		starts := one.starts
 
 		url := one.mustRotate("")
@@ -54,7 +54,7 @@ func TestRotateProxy_AcceptsBothPasswordsUntilFinished(t *testing.T) {
 
 		before := one.snapshot()
 		require.Equal(t, url, one.mustRotate(""))
-		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, url, one.mustInstall(proxysetup.Options{}))
 		_, err := one.rotate("yet-another-password")
 		require.ErrorContains(t, err, "in progress")
 		require.Equal(t, before, one.snapshot())
@@ -67,7 +67,7 @@ func TestRotateProxy_AcceptsBothPasswordsUntilFinished(t *testing.T) {
 		require.Equal(t, starts, one.starts)
 
 		const supplied = `the/new@"shared"#password`
-		two.mustInstall(setup.ProxyOptions{})
+		two.mustInstall(proxysetup.Options{})
 		require.Equal(t, one.mustRotate(supplied), two.mustRotate(supplied))
 	})
 }
@@ -75,7 +75,7 @@ func TestRotateProxy_AcceptsBothPasswordsUntilFinished(t *testing.T) {
 // The first run is killed after it has added the password, but before it has saved the URL.
 func TestRotateProxy_ResumesAfterKill(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		old := one.mustInstall(setup.ProxyOptions{})
+		old := one.mustInstall(proxysetup.Options{})
 		require.False(t, one.killBefore(2, func() { _, _ = one.rotate("") }))
 		passwords := strings.Fields(one.read(shopPassword))
 		require.Len(t, passwords, 2)
@@ -94,15 +94,15 @@ func TestRotateProxy_ResumesAfterKill(t *testing.T) {
 
 func TestRotateProxy_ChangesNothingOnFailure(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		one.mustInstall(setup.ProxyOptions{})
+		one.mustInstall(proxysetup.Options{})
 		before := one.snapshot()
 
-		_, err := setup.RotateProxyPassword(t.Context(), one, "../shop", setup.NewPasswords{}, io.Discard)
+		_, err := proxysetup.RotatePassword(t.Context(), one, "../shop", proxysetup.NewPasswords{}, io.Discard)
 		require.ErrorContains(t, err, "Installed proxies: shop")
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		_, err = setup.RotateProxyPassword(ctx, one, "shop", setup.NewPasswords{}, io.Discard)
+		_, err = proxysetup.RotatePassword(ctx, one, "shop", proxysetup.NewPasswords{}, io.Discard)
 		require.ErrorContains(t, err, "has not reloaded")
 		require.Equal(t, before, one.snapshot())
 
@@ -125,12 +125,12 @@ func TestRotateProxy_FollowsLoginFile(t *testing.T) {
 		login, err := secure.ReadLoginFile(one.addApplication("shop"))
 		require.NoError(t, err)
 		login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
-		old := one.mustInstall(setup.ProxyOptions{Login: login})
-		two.mustInstall(setup.ProxyOptions{Login: login})
+		old := one.mustInstall(proxysetup.Options{Login: login})
+		two.mustInstall(proxysetup.Options{Login: login})
 
 		login.Proxy.Password = "the-new-shared-password"
 		for i, m := range []proxyMachine{one, two} {
-			url := m.mustInstall(setup.ProxyOptions{Login: login})
+			url := m.mustInstall(proxysetup.Options{Login: login})
 			require.Contains(t, url, login.Proxy.Password)
 			m.requireVisit(old, 2*i+1)
 

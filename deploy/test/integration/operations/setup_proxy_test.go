@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/proxysetup"
 	"understudy.example/client/operations/setup"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
@@ -26,7 +27,7 @@ func TestSetupProxy_InstallsConcurrently(t *testing.T) {
 		var errs [2]error
 		var wg sync.WaitGroup
 		for i, m := range machines {
-			wg.Go(func() { urls[i], outputs[i], errs[i] = m.install(t.Context(), setup.ProxyOptions{}) })
+			wg.Go(func() { urls[i], outputs[i], errs[i] = m.install(t.Context(), proxysetup.Options{}) })
 		}
 		wg.Wait()
 
@@ -41,15 +42,15 @@ func TestSetupProxy_InstallsConcurrently(t *testing.T) {
 		// The survivor of a power loss can still rerun the installer.
 		first.powerOff()
 		machines[1].requireVisit(urls[1], 3)
-		require.Equal(t, urls[1], machines[1].mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, urls[1], machines[1].mustInstall(proxysetup.Options{}))
 	})
 }
 
 func TestSetupProxy_AddsSuppliedPassword(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, one, _ proxyMachine) {
-		supplied := setup.ProxyOptions{Password: `the/old@"Redis"#password`}
+		supplied := proxysetup.Options{Password: `the/old@"Redis"#password`}
 		shared := small.mustInstall(supplied)
-		own := one.mustInstall(setup.ProxyOptions{})
+		own := one.mustInstall(proxysetup.Options{})
 		starts := one.starts
 
 		require.Equal(t, shared, one.mustInstall(supplied))
@@ -58,7 +59,7 @@ func TestSetupProxy_AddsSuppliedPassword(t *testing.T) {
 
 		before := one.snapshot()
 		require.Equal(t, shared, one.mustInstall(supplied))
-		require.Equal(t, shared, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, shared, one.mustInstall(proxysetup.Options{}))
 		require.Equal(t, before, one.snapshot())
 		require.Equal(t, starts, one.starts)
 	})
@@ -68,11 +69,11 @@ func TestSetupProxy_AddsSuppliedPassword(t *testing.T) {
 func TestSetupProxy_ResumesAfterKill(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
 		killBefore := func(step int) (finished bool) {
-			return one.killBefore(step, func() { _, _, _ = one.install(t.Context(), setup.ProxyOptions{}) })
+			return one.killBefore(step, func() { _, _, _ = one.install(t.Context(), proxysetup.Options{}) })
 		}
 
 		for step := 1; !killBefore(step); step++ {
-			url := one.mustInstall(setup.ProxyOptions{})
+			url := one.mustInstall(proxysetup.Options{})
 			killBefore(step)
 			one.requireVisit(url, step)
 
@@ -99,7 +100,7 @@ func TestSetupProxy_ChangesNothingDuringOutage(t *testing.T) {
 		one.requireInstallFails("nothing was changed")
 		require.Len(t, small.status().Maps, 1)
 		controlNodes("start")
-		url := one.mustInstall(setup.ProxyOptions{})
+		url := one.mustInstall(proxysetup.Options{})
 
 		controlNodes("stop")
 		one.requireInstallFails("nothing was changed")
@@ -123,32 +124,32 @@ func TestSetupProxy_FollowsSecretRotation(t *testing.T) {
 			}
 			time.Sleep(10 * time.Second)
 		}
-		timely := one.mustInstall(setup.ProxyOptions{})
-		late := two.mustInstall(setup.ProxyOptions{})
+		timely := one.mustInstall(proxysetup.Options{})
+		late := two.mustInstall(proxysetup.Options{})
 		starts := one.starts
 
 		secret := secure.GenerateSecret() + "\n"
 		distribute(one.read(file) + secret)
-		require.Equal(t, timely, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, timely, one.mustInstall(proxysetup.Options{}))
 		distribute(secret)
 		one.requireVisit(timely, 1)
 		require.Equal(t, starts, one.starts)
 
-		require.Equal(t, late, two.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, late, two.mustInstall(proxysetup.Options{}))
 		two.requireVisit(late, 2)
 	})
 }
 
 func TestSetupProxy_RevokesReplacedMachine(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, small, _, two proxyMachine) {
-		two.requireVisit(two.mustInstall(setup.ProxyOptions{}), 1)
+		two.requireVisit(two.mustInstall(proxysetup.Options{}), 1)
 		require.NoError(t, two.processes["understudy-node.service"].Stop())
 		require.NoError(t, two.processes[shopUnit].Stop())
 
 		replacement := newProxyMachine(two.env.add("two", "10.0.0.4"))
 		time.Sleep(5 * time.Second)
 		replacement.mustJoin(setup.Options{Replace: true, ConfirmStopped: true}, small.token())
-		url := replacement.mustInstall(setup.ProxyOptions{})
+		url := replacement.mustInstall(proxysetup.Options{})
 
 		two.requireInstallFails("no longer the cluster's node two")
 		replacement.requireVisit(url, 2)
@@ -158,9 +159,9 @@ func TestSetupProxy_RevokesReplacedMachine(t *testing.T) {
 func TestSetupProxy_RecreatesOnlyItsOwnUser(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
 		const path = wire.PathUsers + "/shop.one"
-		url := one.mustInstall(setup.ProxyOptions{})
+		url := one.mustInstall(proxysetup.Options{})
 		rerun := func(wantVisits int) {
-			require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+			require.Equal(t, url, one.mustInstall(proxysetup.Options{}))
 			one.requireVisit(url, wantVisits)
 		}
 
@@ -187,18 +188,18 @@ func TestSetupProxy_KeepsProxyWithLoginFile(t *testing.T) {
 		login, err := secure.ReadLoginFile(one.addApplication("shop"))
 		require.NoError(t, err)
 		login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
-		url := one.mustInstall(setup.ProxyOptions{Login: login})
-		two.mustInstall(setup.ProxyOptions{Login: login})
+		url := one.mustInstall(proxysetup.Options{Login: login})
+		two.mustInstall(proxysetup.Options{Login: login})
 		starts := one.starts
 
-		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, url, one.mustInstall(proxysetup.Options{}))
 		require.Equal(t, starts, one.starts)
 		require.Contains(t, one.read(shopLogin), "port=7379")
 		one.requireVisit(url, 1)
 		two.requireVisit(url, 2)
 
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathUsers+"/shop", nil))
-		require.Equal(t, url, one.mustInstall(setup.ProxyOptions{}))
+		require.Equal(t, url, one.mustInstall(proxysetup.Options{}))
 		one.requireVisit(url, 3)
 	})
 }
@@ -210,20 +211,20 @@ func TestSetupProxy_AsksForMapOfExistingUser(t *testing.T) {
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMaps+"/shop?yes=shop", nil))
 
 		one.requireInstallFails("name that map with --map")
-		one.requireVisit(one.mustInstall(setup.ProxyOptions{Flags: map[string]string{"map": "shop"}}), 1)
+		one.requireVisit(one.mustInstall(proxysetup.Options{Flags: map[string]string{"map": "shop"}}), 1)
 	})
 }
 
 // The installer revokes the running proxy's deleted login, and then cannot save the URL.
 func TestSetupProxy_KeepsNewLoginInRollback(t *testing.T) {
 	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
-		url := one.mustInstall(setup.ProxyOptions{})
+		url := one.mustInstall(proxysetup.Options{})
 		saved := filepath.Join(one.root, filepath.Dir(shopLogin), "redis.env")
 		require.NoError(t, os.Remove(filepath.Join(one.root, shopLogin)))
 		require.NoError(t, os.Remove(saved))
 		require.NoError(t, os.Mkdir(saved, 0o700))
 
-		_, _, err := one.install(t.Context(), setup.ProxyOptions{})
+		_, _, err := one.install(t.Context(), proxysetup.Options{})
 		require.ErrorContains(t, err, "redis.env")
 		require.FileExists(t, filepath.Join(one.root, shopLogin))
 		one.requireVisit(url, 1)

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/wire"
@@ -21,9 +22,9 @@ import (
 // deadManSwitch is the cron job that docs/monitoring.md has the operator create.
 const deadManSwitch = "/etc/cron.d/understudy"
 
-// RemoveProxy stops an installed proxy and deletes its files. It revokes the proxy's user if that provably belongs to this
+// Remove stops an installed proxy and deletes its files. It revokes the proxy's user if that provably belongs to this
 // machine, and keeps the map. It can be rerun after an interruption.
-func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) error {
+func Remove(ctx context.Context, m host.Machine, name string, out io.Writer) error {
 	p, err := openProxy(m, name, out)
 	if err != nil {
 		return err
@@ -40,12 +41,12 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 	}
 
 	// That job discards its errors, so the operator would learn of them only from a false alarm.
-	if job, _ := readOptional(m.Root(), deadManSwitch); strings.Contains(job, p.instance.ConfigFile("redis.env")) {
+	if job, _ := host.ReadOptional(m.Root(), deadManSwitch); strings.Contains(job, p.instance.ConfigFile("redis.env")) {
 		p.printf("warning: the dead man's switch in %s checks this proxy, and will raise an alarm: "+
 			"name another proxy there, or delete the file and its check", deadManSwitch)
 	}
 
-	if err := p.stopUnits(ctx); err != nil {
+	if err := p.service().Stop(ctx); err != nil {
 		return err
 	}
 	if err := p.deleteFiles(ctx); err != nil {
@@ -61,7 +62,7 @@ func RemoveProxy(ctx context.Context, m Machine, name string, out io.Writer) err
 }
 
 // revokeUser removes the proxy's user, or else tells the operator how to.
-func (p *proxySession) revokeUser(ctx context.Context) error {
+func (p *session) revokeUser(ctx context.Context) error {
 	p.Login = p.draftLogin()
 	if p.installed == nil {
 		p.Login.User = p.machineUser()
@@ -79,7 +80,7 @@ func (p *proxySession) revokeUser(ctx context.Context) error {
 	case err != nil: // This host is outside the cluster, or cannot reach it.
 		return keep()
 	}
-	client := p.client(p.state.access().Monitors...)
+	client := p.member.Client()
 	defer client.Close()
 
 	users, err := client.Users(ctx)
@@ -101,55 +102,55 @@ func (p *proxySession) revokeUser(ctx context.Context) error {
 // ownsUser reports whether the node that the proxy's user is named after runs on this machine. A clone has the same files
 // as its original, so only the boot ID can prove that. The request goes to the registered address, because at a local one
 // the clone's own node could respond.
-func (p *proxySession) ownsUser(ctx context.Context, status wire.Cluster) bool {
-	node := nodeByName(status, p.state.node.get(keyName))
-	if p.installed == nil || p.Login.User != p.machineUser() || !isUp(node) {
+func (p *session) ownsUser(ctx context.Context, status wire.Cluster) bool {
+	address, isReachable := p.member.NodeAddress(status)
+	if p.installed == nil || p.Login.User != p.machineUser() || !isReachable {
 		return false
 	}
 
-	client, err := p.loginClient(node.Address)
+	client, err := p.loginClient(address)
 	if err != nil {
 		return false
 	}
 	defer client.Close()
 
-	host, err := admin.Send[wire.ProxyHost](ctx, client, http.MethodGet, wire.PathProxyHost, nil)
-	return err == nil && host.BootID != "" && host.BootID == systemd.Root(p.machine.Root()).BootID()
+	reported, err := admin.Send[wire.ProxyHost](ctx, client, http.MethodGet, wire.PathProxyHost, nil)
+	return err == nil && reported.BootID != "" && reported.BootID == systemd.Root(p.machine.Root()).BootID()
 }
 
 // deleteFiles deletes everything that the installer, systemd and the stopped proxy have created for the instance.
-func (p *proxySession) deleteFiles(ctx context.Context) error {
+func (p *session) deleteFiles(ctx context.Context) error {
 	// A rerun finds the instance by this directory, so it must exist until the end.
-	if err := p.changes.mkdirParent(p.changes.path(p.instance.ConfigFile("login"))); err != nil {
+	if err := p.changes.MkdirParent(p.changes.Path(p.instance.ConfigFile("login"))); err != nil {
 		return err
 	}
 
 	names := []string{p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker()}
 	address := proxyunit.Installed(systemd.Root(p.machine.Root()))[p.instance].Address
-	if info, err := os.Lstat(p.changes.path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
+	if info, err := os.Lstat(p.changes.Path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
 		names = append(names, address)
 	}
 	for _, unit := range []string{p.instance.Service(), p.instance.Socket()} {
-		_ = p.changes.systemctl(ctx, "reset-failed", unit) // This fails if systemd has already forgotten the unit.
+		_ = p.changes.Systemctl(ctx, "reset-failed", unit) // This fails if systemd has already forgotten the unit.
 		names = append(names, "/etc/systemd/system/"+unit+".d", "/etc/systemd/system.control/"+unit+".d")
 	}
 	for _, name := range names {
-		if err := removeTree(p.changes.path(name)); err != nil {
+		if err := removeTree(p.changes.Path(name)); err != nil {
 			return err
 		}
 	}
 
-	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
+	if err := p.changes.Systemctl(ctx, "daemon-reload"); err != nil {
 		return err
 	}
-	return removeTree(p.changes.path(proxyunit.ConfigRoot + string(p.instance)))
+	return removeTree(p.changes.Path(proxyunit.ConfigRoot + string(p.instance)))
 }
 
 // removeTree removes name and its contents, if it exists. It removes links without following them.
 func removeTree(name string) error {
 	parent, err := safepath.OpenDir(filepath.Dir(name))
 	if err != nil {
-		return ignoreMissing(err)
+		return host.IgnoreMissing(err)
 	}
 	defer parent.Close()
 	return parent.RemoveAll(filepath.Base(name))

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -28,18 +28,13 @@ type accessPlan struct {
 	addUser    bool
 }
 
-// machineUser returns the name of this machine's user. Unlike a hostname, a node's or monitor's name is unique in the
-// cluster, and passes to a replacement machine.
-func (p *proxySession) machineUser() string {
-	machine := p.state.node.get(keyName)
-	if !p.state.isNode() {
-		machine = cmp.Or(p.state.monitor.get(keyName), defaultMonitorName) + ".monitor"
-	}
-	return proxyunit.User(p.Name, machine)
+// machineUser returns the name of this machine's user.
+func (p *session) machineUser() string {
+	return proxyunit.User(p.Name, p.member.Name())
 }
 
 // draftLogin returns the parts of the login that do not depend on the cluster. An installed proxy keeps its map.
-func (p *proxySession) draftLogin() *secure.LoginFile {
+func (p *session) draftLogin() *secure.LoginFile {
 	login := secure.LoginFile{Map: p.Name}
 	if p.installed != nil {
 		login = *p.installed
@@ -51,12 +46,12 @@ func (p *proxySession) draftLogin() *secure.LoginFile {
 }
 
 // planAccess refreshes p.Login, and decides what to create in the cluster. It changes nothing, and fails during an outage.
-func (p *proxySession) planAccess(ctx context.Context) error {
+func (p *session) planAccess(ctx context.Context) error {
 	status, err := p.refreshLogin(ctx)
 	if err != nil {
 		return err
 	}
-	client := p.client(p.state.access().Monitors...)
+	client := p.member.Client()
 	defer client.Close()
 
 	// The monitors would accept changes even while no node is serving.
@@ -90,23 +85,10 @@ func (p *proxySession) planAccess(ctx context.Context) error {
 }
 
 // refreshLogin gives p.Login the cluster's current addresses and certificates, and returns the cluster's status.
-func (p *proxySession) refreshLogin(ctx context.Context) (wire.Cluster, error) {
-	monitors := p.state.access().Monitors
-	if len(monitors) == 0 || p.state.secret == nil {
-		return wire.Cluster{}, reject("this machine is not part of an encrypted cluster: run understudy join first, " +
-			"or see /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster")
-	}
-	if err := p.useSecret(p.state.secret); err != nil {
-		return wire.Cluster{}, err
-	}
-	status, err := p.status(ctx, monitors)
+func (p *session) refreshLogin(ctx context.Context) (wire.Cluster, error) {
+	status, authority, err := p.member.Connect(ctx)
 	if err != nil {
 		return wire.Cluster{}, err
-	}
-
-	var authority []byte
-	for _, a := range p.authorities {
-		authority = append(authority, a.PEM()...)
 	}
 	current, err := admin.NewLoginFile(status, authority)
 	if err != nil {
@@ -121,7 +103,7 @@ func (p *proxySession) refreshLogin(ctx context.Context) (wire.Cluster, error) {
 
 // hasWorkingLogin reports whether the refreshed login can read its map. It returns false only if the login is missing or
 // rejected, and an error for any other failure.
-func (p *proxySession) hasWorkingLogin(ctx context.Context, users []wire.UserStatus) (bool, error) {
+func (p *session) hasWorkingLogin(ctx context.Context, users []wire.UserStatus) (bool, error) {
 	// Trying is not enough, because a cluster without users responds to any login as if it were still starting.
 	if p.installed == nil || !slices.ContainsFunc(users, func(u wire.UserStatus) bool { return u.Name == p.Login.User }) {
 		return false, nil
@@ -144,7 +126,7 @@ func (p *proxySession) hasWorkingLogin(ctx context.Context, users []wire.UserSta
 }
 
 // loginClient returns a client that authenticates with p.Login. The caller must close it.
-func (p *proxySession) loginClient(addresses ...string) (*admin.Client, error) {
+func (p *session) loginClient(addresses ...string) (*admin.Client, error) {
 	login, err := secure.NewLogin(secure.Credentials{Login: p.Login}, p.machine.Dial, zerolog.Nop())
 	if err != nil {
 		return nil, err
@@ -159,7 +141,7 @@ func (p *proxySession) loginClient(addresses ...string) (*admin.Client, error) {
 }
 
 // planUser plans to create this machine's user, unless that would take something away from someone else.
-func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) error {
+func (p *session) planUser(status wire.Cluster, users []wire.UserStatus) error {
 	name := p.machineUser()
 	p.Login.User = name
 	p.Login.Password = ""
@@ -195,30 +177,23 @@ func (p *proxySession) planUser(status wire.Cluster, users []wire.UserStatus) er
 			"or run understudy user remove %[1]s", name, p.mapName())
 	}
 
-	// A clone has its original's UUID, so the address must match too.
-	nodeName := p.state.node.get(keyName)
-	switch node := nodeByName(status, nodeName); {
-	case nodeName == "":
-	case node.UUID != p.state.identity.UUID:
-		return reject("this machine is no longer the cluster's node %s, whose proxy would lose its access. %s", nodeName, leaveAdvice)
-	case p.isRegisteredElsewhere(p.state.node, node.Address):
-		return reject("node %s is registered at %s, whose proxy would lose its access. On a clone, run understudy leave. "+
-			"If this machine has moved, run understudy join first", node.Name, node.Address)
+	if err := p.member.CheckOwnsName(status); err != nil {
+		return err
 	}
 	p.access.removeUser = true
 	return nil
 }
 
-func (p *proxySession) userRequest() wire.UserRequest {
+func (p *session) userRequest() wire.UserRequest {
 	return wire.UserRequest{Name: p.Login.User, Permission: protocol.PermWrite, Map: p.mapName()}
 }
 
 // createAccess applies p.access, and stores a new user's password in p.Login.
-func (p *proxySession) createAccess(ctx context.Context) error {
+func (p *session) createAccess(ctx context.Context) error {
 	if !p.access.addUser {
 		return nil
 	}
-	client := p.client(p.state.access().Monitors...)
+	client := p.member.Client()
 	defer client.Close()
 
 	if p.access.createMap {

@@ -1,4 +1,12 @@
-package setup
+// Package host reads and changes the machine on which a command runs as root, for the packages setup and proxysetup.
+//
+// Start with [Machine], which tests replace. [Changes] writes files and starts units, and can roll that back. [EnvFile]
+// edits a unit's settings, and [Proxy] queries and stops an installed proxy.
+//
+// Only root can write the commands' directories in /etc and /run, and all other files are opened with package safepath.
+//
+// The package may import pkg and client/internal.
+package host
 
 import (
 	"context"
@@ -10,6 +18,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/textfile"
 )
 
 // Machine abstracts the host being set up, so that tests can run without systemd or a real network. Dial must be safe
@@ -31,6 +42,16 @@ type Machine interface {
 	Listen(ctx context.Context, address string) (net.Listener, error)
 	Dial(ctx context.Context, network, address string) (net.Conn, error)
 }
+
+// Lifetime ranks how stable a machine's address is. Lower values are more stable.
+type Lifetime uint8
+
+// Address lifetimes, from most to least stable.
+const (
+	Static    Lifetime = iota
+	Leased             // assigned by DHCP or IPv6 autoconfiguration
+	Temporary          // an IPv6 privacy address, or a deprecated one
+)
 
 // Local is the [Machine] that this process runs on.
 type Local struct{}
@@ -97,17 +118,33 @@ func (Local) Dial(ctx context.Context, network, address string) (net.Conn, error
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
-// hasSystemd reports whether the machine was booted with systemd, using the same check as sd_booted(3).
-func hasSystemd(m Machine) bool { return exists(m.Root(), "/run/systemd/system") }
+// HasSystemd reports whether the machine was booted with systemd, using the same check as sd_booted(3).
+func HasSystemd(m Machine) bool { return Exists(m.Root(), "/run/systemd/system") }
 
-// hasUnit reports whether a unit is installed, either by the package or manually from the release archive.
-func hasUnit(m Machine, unit string) bool {
+// HasUnit reports whether a unit is installed, either by the package or manually from the release archive.
+func HasUnit(m Machine, unit string) bool {
 	return slices.ContainsFunc([]string{"/usr/lib", "/lib", "/usr/local/lib", "/etc"}, func(dir string) bool {
-		return exists(m.Root(), dir+"/systemd/system/"+unit)
+		return Exists(m.Root(), dir+"/systemd/system/"+unit)
 	})
 }
 
-func exists(root, name string) bool {
+func isActive(ctx context.Context, m Machine, unit string) bool {
+	if !HasSystemd(m) {
+		return false
+	}
+	_, err := m.Run(ctx, "systemctl", "is-active", unit)
+	return err == nil
+}
+
+// Exists reports whether a file exists under root, without following a link.
+func Exists(root, name string) bool {
 	_, err := os.Lstat(filepath.Join(root, name))
 	return err == nil
+}
+
+// ReadOptional returns a file's text, or "" if it does not exist.
+func ReadOptional(root, name string) (string, error) {
+	data, err := safepath.ReadFile(filepath.Join(root, name))
+	text, _ := textfile.Decode(data) // The parsers reject an invalid byte, unless it is in a comment.
+	return string(text), IgnoreMissing(err)
 }

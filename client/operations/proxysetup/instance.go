@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"bytes"
@@ -6,12 +6,13 @@ import (
 	"io/fs"
 	"slices"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
 )
 
 // chooseInstance finds the instance that has this login, which an operator may have named freely, or names a new one.
-func (p *proxySession) chooseInstance() error {
+func (p *session) chooseInstance() error {
 	if p.Name != "" {
 		return p.chooseNamedInstance()
 	}
@@ -19,7 +20,7 @@ func (p *proxySession) chooseInstance() error {
 	p.instance = proxyunit.InstanceFor(p.Login.User)
 	var conflict error
 	for _, name := range p.candidateInstances() {
-		login, err := secure.ReadLoginFile(p.changes.path(name.ConfigFile("login")))
+		login, err := secure.ReadLoginFile(p.changes.Path(name.ConfigFile("login")))
 		switch {
 		case err != nil:
 		case login.User == p.Login.User && isSameCluster(login, p.Login):
@@ -35,10 +36,10 @@ func (p *proxySession) chooseInstance() error {
 }
 
 // chooseNamedInstance finds the instance that is named after the application, or whose user is, or names a new one.
-func (p *proxySession) chooseNamedInstance() error {
+func (p *session) chooseNamedInstance() error {
 	p.instance = proxyunit.InstanceFor(p.Name)
 	for _, name := range p.candidateInstances() {
-		login, err := secure.ReadLoginFile(p.changes.path(name.ConfigFile("login")))
+		login, err := secure.ReadLoginFile(p.changes.Path(name.ConfigFile("login")))
 		switch {
 		case err == nil && (name == p.instance || login.User == p.Name || login.User == p.machineUser()):
 			p.instance = name
@@ -53,8 +54,8 @@ func (p *proxySession) chooseNamedInstance() error {
 }
 
 // candidateInstances returns p.instance, followed by the instances that exist.
-func (p *proxySession) candidateInstances() []proxyunit.Instance {
-	return append([]proxyunit.Instance{p.instance}, installedProxies(p.machine)...)
+func (p *session) candidateInstances() []proxyunit.Instance {
+	return append([]proxyunit.Instance{p.instance}, host.InstalledProxies(p.machine)...)
 }
 
 // isSameCluster reports whether two logins have anything in common. Each part can change during a cluster's life.

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"strings"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/transport/secure"
 )
@@ -16,24 +17,24 @@ import (
 // rotation changes the local password of an installed proxy. Its only state is the password file, whose last line is the
 // latest password, so each step can be rerun.
 type rotation struct {
-	*proxySession
+	*session
 	address   string   // of the first socket
 	passwords []string // before any change
 }
 
-// NewPasswords holds the passwords that [RotateProxyPassword] adds. If both are empty, the local password becomes random.
+// NewPasswords holds the passwords that [RotatePassword] adds. If both are empty, the local password becomes random.
 type NewPasswords struct {
 	Local   string // for REDIS_URL
 	Compose string // the one that a Compose project sends to its relay
 }
 
-// RotateProxyPassword adds passwords to an installed proxy, and returns once the proxy accepts them. redisURL is empty if
+// RotatePassword adds passwords to an installed proxy, and returns once the proxy accepts them. redisURL is empty if
 // only the Compose password changes. During a rotation of the local password, it adds no other, and returns the pending
 // URL. A failure changes nothing.
-func RotateProxyPassword(
-	ctx context.Context, m Machine, name string, n NewPasswords, out io.Writer,
+func RotatePassword(
+	ctx context.Context, m host.Machine, name string, n NewPasswords, out io.Writer,
 ) (redisURL string, err error) {
-	err = changeProxy(ctx, m, name, out, func(p *proxySession) error {
+	err = changeProxy(ctx, m, name, out, func(p *session) error {
 		if n.Compose != "" {
 			if err := p.addRelayPassword(ctx, n.Compose); err != nil || n.Local == "" {
 				return err
@@ -55,10 +56,10 @@ func RotateProxyPassword(
 	return redisURL, err
 }
 
-// FinishProxyRotation revokes all local and Compose passwords of an installed proxy but the latest of each. A failure
+// FinishRotation revokes all local and Compose passwords of an installed proxy but the latest of each. A failure
 // changes nothing.
-func FinishProxyRotation(ctx context.Context, m Machine, name string, out io.Writer) error {
-	return changeProxy(ctx, m, name, out, func(p *proxySession) error {
+func FinishRotation(ctx context.Context, m host.Machine, name string, out io.Writer) error {
+	return changeProxy(ctx, m, name, out, func(p *session) error {
 		r, err := p.newRotation(ctx)
 		if errors.Is(err, errNoLocalPassword) && p.hasRelayPassword() {
 			return p.revokeEarlierRelayPasswords(ctx)
@@ -71,23 +72,23 @@ func FinishProxyRotation(ctx context.Context, m Machine, name string, out io.Wri
 }
 
 // changeProxy opens an installed proxy and runs step, whose changes it rolls back if that fails.
-func changeProxy(ctx context.Context, m Machine, name string, out io.Writer, step func(*proxySession) error) error {
+func changeProxy(ctx context.Context, m host.Machine, name string, out io.Writer, step func(*session) error) error {
 	p, err := openProxy(m, name, out)
 	if err != nil {
 		return err
 	}
 	defer p.close()
 
-	if err = step(p); err != nil && len(p.changes.files) > 0 {
-		return p.changes.undo(ctx, err)
+	if err = step(p); err != nil && p.changes.HasChangedFiles() {
+		return p.changes.Undo(ctx, err)
 	}
 	return err
 }
 
 var errNoLocalPassword = reject("this proxy has no local password, because of --no-password or a Unix socket")
 
-func (p *proxySession) newRotation(ctx context.Context) (rotation, error) {
-	addresses, err := p.configuredAddresses(ctx)
+func (p *session) newRotation(ctx context.Context) (rotation, error) {
+	addresses, err := p.service().Addresses(ctx)
 	if err != nil {
 		return rotation{}, err
 	}
@@ -95,7 +96,7 @@ func (p *proxySession) newRotation(ctx context.Context) (rotation, error) {
 		return rotation{}, errNoLocalPassword
 	}
 
-	text, err := readOptional(p.machine.Root(), p.passwordFile())
+	text, err := host.ReadOptional(p.machine.Root(), p.passwordFile())
 	if err != nil {
 		return rotation{}, err
 	}
@@ -103,7 +104,7 @@ func (p *proxySession) newRotation(ctx context.Context) (rotation, error) {
 		return rotation{}, reject("proxy %s lacks its login or its local password: install it again", p.Name)
 	}
 	passwords, err := proxy.ParsePasswords(p.passwordFile(), text)
-	return rotation{proxySession: p, address: addresses[0], passwords: passwords}, err
+	return rotation{session: p, address: addresses[0], passwords: passwords}, err
 }
 
 func (r rotation) latest() string { return r.passwords[len(r.passwords)-1] }
@@ -153,7 +154,7 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 
 func (r rotation) finish(ctx context.Context) error {
 	// After an interrupted rotation, the application cannot have the latest password yet.
-	saved, err := readOptional(r.machine.Root(), r.instance.ConfigFile("redis.env"))
+	saved, err := host.ReadOptional(r.machine.Root(), r.instance.ConfigFile("redis.env"))
 	if err != nil {
 		return err
 	}
@@ -188,5 +189,5 @@ func RotateLoginFile(name string, login secure.LoginFile, info fs.FileInfo, pass
 	login.Proxy.Password = cmp.Or(password, rand.Text())
 
 	// The owner comes from info, because an account that replaced the file in the meantime must not receive the login.
-	return replaceFileLike(name, login.Text(), 0o600, info)
+	return host.ReplaceFileLike(name, login.Text(), 0o600, info)
 }

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"understudy.example/client/operations/host"
 )
 
 // This file finds the files with which a Compose project is started. Compose reads the override only if it is given no
@@ -40,7 +42,7 @@ type composeContainer struct {
 
 // findFileLists returns the list in COMPOSE_FILE and that of the service's container, or none if the project uses the
 // default files. If the two differ, either may be used next.
-func (p *proxySession) findFileLists(ctx context.Context, defaults [][]string) (lists []fileList, _ error) {
+func (p *session) findFileLists(ctx context.Context, defaults [][]string) (lists []fileList, _ error) {
 	listed, err := p.listedFiles(ctx)
 	if err != nil {
 		return nil, rejectProject(err)
@@ -56,8 +58,8 @@ func (p *proxySession) findFileLists(ctx context.Context, defaults [][]string) (
 
 	flags := []string{"--project-directory", "."}
 	for _, file := range started {
-		if exists(p.machine.Root(), file) {
-			flags = append(flags, "-f", p.changes.path(file))
+		if host.Exists(p.machine.Root(), file) {
+			flags = append(flags, "-f", p.changes.Path(file))
 			continue
 		}
 		if len(listed) > 0 {
@@ -70,7 +72,7 @@ func (p *proxySession) findFileLists(ctx context.Context, defaults [][]string) (
 }
 
 // listedFiles returns the files in COMPOSE_FILE.
-func (p *proxySession) listedFiles(ctx context.Context) (files []string, _ error) {
+func (p *session) listedFiles(ctx context.Context) (files []string, _ error) {
 	if !p.Compose.HasFileVariables && !p.projectHas(".env") {
 		return nil, nil
 	}
@@ -88,7 +90,7 @@ func (p *proxySession) listedFiles(ctx context.Context) (files []string, _ error
 }
 
 // startedFiles returns the files with which the service's container was created, or none if they are among defaults.
-func (p *proxySession) startedFiles(ctx context.Context, defaults [][]string, hasList bool) ([]string, error) {
+func (p *session) startedFiles(ctx context.Context, defaults [][]string, hasList bool) ([]string, error) {
 	byProject := p.filesByProject(ctx)
 	hasOwnFiles := func(files []string) bool {
 		return !slices.ContainsFunc(defaults, func(list []string) bool { return slices.Equal(list, files) })
@@ -115,7 +117,7 @@ func (p *proxySession) startedFiles(ctx context.Context, defaults [][]string, ha
 }
 
 // filesByProject returns the files of the service's latest container in each project that was started in this directory.
-func (p *proxySession) filesByProject(ctx context.Context) map[string][]string {
+func (p *session) filesByProject(ctx context.Context) map[string][]string {
 	stdout, stderr, err := p.Compose.Run(ctx, "", "ps", "--all", "--format", containerFormat,
 		"--filter", "label=com.docker.compose.service="+p.Compose.Service, "--filter", "label=com.docker.compose.oneoff=False")
 	if err != nil { // A machine that is still being prepared needs no Docker engine.
@@ -137,7 +139,7 @@ func (p *proxySession) filesByProject(ctx context.Context) map[string][]string {
 }
 
 // defaultFileLists returns the lists that a container can have if Compose was given none.
-func (p *proxySession) defaultFileLists(override, overrideText string) [][]string {
+func (p *session) defaultFileLists(override, overrideText string) [][]string {
 	i := slices.IndexFunc(composeFiles, p.projectHas)
 	if i < 0 {
 		return nil
@@ -151,7 +153,7 @@ func (p *proxySession) defaultFileLists(override, overrideText string) [][]strin
 }
 
 // projectPath returns a file's absolute path, in which the project's directory has its name without links.
-func (p *proxySession) projectPath(file string) string {
+func (p *session) projectPath(file string) string {
 	if !filepath.IsAbs(file) {
 		return filepath.Join(p.Compose.Dir, file)
 	}
@@ -165,8 +167,8 @@ func (p *proxySession) projectPath(file string) string {
 	return file
 }
 
-func (p *proxySession) isProjectDir(name string) bool {
-	dir, dirErr := os.Stat(p.changes.path(name))
-	project, projectErr := os.Stat(p.changes.path(p.Compose.Dir))
+func (p *session) isProjectDir(name string) bool {
+	dir, dirErr := os.Stat(p.changes.Path(name))
+	project, projectErr := os.Stat(p.changes.Path(p.Compose.Dir))
 	return dirErr == nil && projectErr == nil && os.SameFile(dir, project)
 }

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"context"
@@ -10,22 +10,23 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/wake"
 )
 
 func dropIn(unit, name string) string { return "/etc/systemd/system/" + unit + ".d/" + name + ".conf" }
 
-func (p *proxySession) installMarker() string {
+func (p *session) installMarker() string {
 	return "/run/understudy-proxy-" + string(p.instance) + ".installing"
 }
 
 // start writes the files and starts the units.
-func (p *proxySession) start(ctx context.Context) error {
+func (p *session) start(ctx context.Context) error {
 	// If the command is killed, the marker tells the next run that the units may be older than their files.
 	marker := p.installMarker()
-	wasKilled := exists(p.machine.Root(), marker)
-	if err := p.changes.writeFile(marker, "", 0o600); err != nil {
+	wasKilled := host.Exists(p.machine.Root(), marker)
+	if err := p.changes.WriteFile(marker, "", 0o600); err != nil {
 		return err
 	}
 
@@ -52,27 +53,26 @@ func (p *proxySession) start(ctx context.Context) error {
 	if err := p.startUnits(ctx, restartSocket, restartService); err != nil {
 		return err
 	}
-	return os.Remove(p.changes.path(marker))
+	return os.Remove(p.changes.Path(marker))
 }
 
-func (p *proxySession) startUnits(ctx context.Context, restartSocket, restartService bool) error {
-	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
+func (p *session) startUnits(ctx context.Context, restartSocket, restartService bool) error {
+	if err := p.changes.Systemctl(ctx, "daemon-reload"); err != nil {
 		return err
 	}
 
 	// Restarting the socket interrupts the service, which then appears inactive. Make starting it a rollback's last step.
-	if restartSocket && p.isRunning(ctx) {
-		running := unitState{name: p.instance.Service(), enabled: true, active: true}
-		defer func() { p.changes.units = append(p.changes.units, running) }()
+	if restartSocket && p.service().IsRunning(ctx) {
+		defer p.changes.StartOnUndo(p.instance.Service())
 	}
 
-	if err := p.changes.start(ctx, p.instance.Socket(), restartSocket); err != nil {
+	if err := p.changes.Start(ctx, p.instance.Socket(), restartSocket); err != nil {
 		return err
 	}
-	return p.changes.start(ctx, p.instance.Service(), restartSocket || restartService)
+	return p.changes.Start(ctx, p.instance.Service(), restartSocket || restartService)
 }
 
-func (p *proxySession) writeSocket() (changed bool, err error) {
+func (p *session) writeSocket() (changed bool, err error) {
 	if p.addresses == nil {
 		return false, nil
 	}
@@ -80,7 +80,7 @@ func (p *proxySession) writeSocket() (changed bool, err error) {
 	return p.update(dropIn(p.instance.Socket(), "listen"), text, 0o644)
 }
 
-func (p *proxySession) writeFlags() (changed bool, err error) {
+func (p *session) writeFlags() (changed bool, err error) {
 	if p.Memory != 0 {
 		text := fmt.Sprintf("[Service]\nMemoryMax=%d\n", 2*p.Memory)
 		if _, err := p.update(dropIn(p.instance.Service(), "memory"), text, 0o644); err != nil {
@@ -88,47 +88,44 @@ func (p *proxySession) writeFlags() (changed bool, err error) {
 		}
 	}
 
-	if p.env.text == "" {
+	if p.env == "" {
 		return false, nil
 	}
-	return p.update(p.instance.ConfigFile("proxy.env"), p.env.text, 0o644)
+	return p.update(p.instance.ConfigFile("proxy.env"), string(p.env), 0o644)
 }
 
 // writeLogin installs the login. If it replaces one that was just revoked, a rollback keeps it for the running proxy.
-func (p *proxySession) writeLogin(ctx context.Context) error {
-	isPermanent := p.access.removeUser && p.isRunning(ctx)
-	earlier := p.changes.files
-
-	err := p.writeCredential(ctx, "login", string(p.Login.Text()))
-	if isPermanent {
-		p.changes.files = earlier
+func (p *session) writeLogin(ctx context.Context) error {
+	write := func() error { return p.writeCredential(ctx, "login", string(p.Login.Text())) }
+	if p.access.removeUser && p.service().IsRunning(ctx) {
+		return p.changes.Permanently(write)
 	}
-	return err
+	return write()
 }
 
 // writeCredential updates a file in the instance's directory that only root and the proxy may read.
-func (p *proxySession) writeCredential(ctx context.Context, base, text string) error {
+func (p *session) writeCredential(ctx context.Context, base, text string) error {
 	name := p.instance.ConfigFile(base)
 	if _, err := p.update(name, text, 0o600); err != nil {
 		return err
 	}
-	if _, err := p.machine.Run(ctx, "chgrp", proxyunit.Group, p.changes.path(name)); err != nil {
+	if _, err := p.machine.Run(ctx, "chgrp", proxyunit.Group, p.changes.Path(name)); err != nil {
 		return err
 	}
-	return os.Chmod(p.changes.path(name), 0o640)
+	return os.Chmod(p.changes.Path(name), 0o640)
 }
 
 // update writes a file unless it already contains text.
-func (p *proxySession) update(name, text string, mode fs.FileMode) (changed bool, err error) {
-	if old, err := safepath.ReadFile(p.changes.path(name)); err == nil && string(old) == text {
+func (p *session) update(name, text string, mode fs.FileMode) (changed bool, err error) {
+	if old, err := safepath.ReadFile(p.changes.Path(name)); err == nil && string(old) == text {
 		return false, nil
 	}
-	return true, p.changes.writeFile(name, text, mode)
+	return true, p.changes.WriteFile(name, text, mode)
 }
 
 // awaitReady waits until the proxy can read its map, and returns the address of its first socket.
-func (p *proxySession) awaitReady(ctx context.Context) (string, error) {
-	addresses, err := p.configuredAddresses(ctx)
+func (p *session) awaitReady(ctx context.Context) (string, error) {
+	addresses, err := p.service().Addresses(ctx)
 	if err != nil {
 		return "", err
 	}

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/proxyunit"
 )
@@ -32,8 +33,8 @@ func (r relayPasswords) with(password string) relayPasswords {
 }
 
 // readRelayPasswords returns the installed passwords.
-func (p *proxySession) readRelayPasswords() (relayPasswords, error) {
-	text, err := readOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName))
+func (p *session) readRelayPasswords() (relayPasswords, error) {
+	text, err := host.ReadOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName))
 	if err != nil {
 		return nil, err
 	}
@@ -42,21 +43,22 @@ func (p *proxySession) readRelayPasswords() (relayPasswords, error) {
 		return nil, err
 	}
 
-	if text, err = readOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName)); err != nil {
+	text, err = host.ReadOptional(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
+	if err != nil {
 		return nil, err
 	}
 	earlier, err := proxy.ParseEarlierRelayPasswords(text)
 	return relayPasswords(earlier).with(latest), err
 }
 
-func (p *proxySession) hasRelayPassword() bool {
+func (p *session) hasRelayPassword() bool {
 	passwords, err := p.readRelayPasswords()
 	return err == nil && len(passwords) > 0
 }
 
 // writeRelayPasswords replaces the installed passwords. The earlier ones come first, so that a password that moves to their
 // file is valid throughout.
-func (p *proxySession) writeRelayPasswords(ctx context.Context, passwords relayPasswords) error {
+func (p *session) writeRelayPasswords(ctx context.Context, passwords relayPasswords) error {
 	var earlier strings.Builder
 	for _, password := range passwords.earlier() {
 		earlier.WriteString(password + "\n")
@@ -65,7 +67,7 @@ func (p *proxySession) writeRelayPasswords(ctx context.Context, passwords relayP
 		return reject("%v: revoke them first with understudy proxy --rotate %s --finish", err, p.displayName())
 	}
 
-	hasFile := exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
+	hasFile := host.Exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
 	if earlier.Len() > 0 && !hasFile {
 		if err := p.createEarlierRelayPasswords(); err != nil {
 			return err
@@ -81,19 +83,19 @@ func (p *proxySession) writeRelayPasswords(ctx context.Context, passwords relayP
 
 // createEarlierRelayPasswords creates that file empty, with the group and mode of the latest password's. If those were set
 // afterwards, a killed command could leave a file that the proxy cannot read, and the proxy would fail at its next start.
-func (p *proxySession) createEarlierRelayPasswords() error {
-	like, err := os.Stat(p.changes.path(p.instance.ConfigFile(proxyunit.RelayPasswordName)))
+func (p *session) createEarlierRelayPasswords() error {
+	like, err := os.Stat(p.changes.Path(p.instance.ConfigFile(proxyunit.RelayPasswordName)))
 	if err != nil {
 		return err
 	}
 
-	file := p.changes.path(p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
-	p.changes.files = append(p.changes.files, func() error { return removeFile(file) })
-	return replaceFileLike(file, nil, 0o600, like)
+	file := p.changes.Path(p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
+	p.changes.OnUndo(func() error { return host.RemoveFile(file) })
+	return host.ReplaceFileLike(file, nil, 0o600, like)
 }
 
 // describeRelayPasswords warns of a weak password, and says how to complete a rotation.
-func (p *proxySession) describeRelayPasswords(passwords relayPasswords) {
+func (p *session) describeRelayPasswords(passwords relayPasswords) {
 	if n := len(passwords.latest()); n > 0 && n < proxy.MinPasswordBytes {
 		p.printf("warning: the Compose password is shorter than %d characters, and failed logins are not throttled, "+
 			"so a container on the project's network could guess it", proxy.MinPasswordBytes)
@@ -104,14 +106,14 @@ func (p *proxySession) describeRelayPasswords(passwords relayPasswords) {
 	}
 }
 
-// awaitRelayPassword is like [proxySession.awaitPassword] for the relay's socket.
-func (p *proxySession) awaitRelayPassword(ctx context.Context, password string, wantAccepted bool) error {
+// awaitRelayPassword is like [session.awaitPassword] for the relay's socket.
+func (p *session) awaitRelayPassword(ctx context.Context, password string, wantAccepted bool) error {
 	return p.awaitPassword(ctx, p.instance.RelaySocket(), password, wantAccepted)
 }
 
 // installRelayPassword applies the installer's password flags. It reports whether the socket now needs a password but did
 // not, or the reverse, which only a restart applies.
-func (p *proxySession) installRelayPassword(ctx context.Context) (needsRestart bool, err error) {
+func (p *session) installRelayPassword(ctx context.Context) (needsRestart bool, err error) {
 	old, err := p.readRelayPasswords()
 	if err != nil && p.Compose.keepsPassword() { // Otherwise the flag repairs the files.
 		return false, err
@@ -139,7 +141,7 @@ func (p *proxySession) installRelayPassword(ctx context.Context) (needsRestart b
 }
 
 // addRelayPassword makes password the latest of the running proxy's Compose passwords.
-func (p *proxySession) addRelayPassword(ctx context.Context, password string) error {
+func (p *session) addRelayPassword(ctx context.Context, password string) error {
 	if !p.hasRelay() {
 		return reject("proxy %s has no Compose project: omit --compose-password-file", p.Name)
 	}
@@ -173,7 +175,7 @@ func (p *proxySession) addRelayPassword(ctx context.Context, password string) er
 }
 
 // revokeEarlierRelayPasswords leaves the running proxy only the latest Compose password, if it has any.
-func (p *proxySession) revokeEarlierRelayPasswords(ctx context.Context) error {
+func (p *session) revokeEarlierRelayPasswords(ctx context.Context) error {
 	passwords, err := p.readRelayPasswords()
 	if err != nil || len(passwords.earlier()) == 0 {
 		return err

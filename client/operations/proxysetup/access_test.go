@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"strings"
@@ -6,18 +6,22 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/setup"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/proxyunit"
 )
 
 func TestMachineUser_IsValidAndUnique(t *testing.T) {
+	h := newProxyHost(t)
 	long := strings.Repeat("n", 62)
 	users := map[string]bool{}
 	for _, length := range []int{59, 60, 61, 63} { // With ".m1", 60 is the longest name that fits.
-		for _, node := range []string{"", defaultMonitorName, long + "1", long + "2"} {
-			p := proxySession{session: &session{}}
+		for _, node := range []string{"", "m1", long + "1", long + "2"} {
+			h.write("/etc/understudy/node.env", "UNDERSTUDY_NAME="+node+"\n")
+			member, err := setup.ReadMembership(h)
+			require.NoError(t, err)
+			p := session{member: member}
 			p.Name = strings.Repeat("a", length)
-			p.state.node = settings{}.with(setting{keyName, node})
 
 			require.NoError(t, protocol.CheckUserName(p.machineUser()))
 			users[p.machineUser()] = true

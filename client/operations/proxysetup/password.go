@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
+	"understudy.example/client/operations/host"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/sys/wake"
@@ -19,29 +20,29 @@ import (
 // finishAdvice is a format that takes the proxy's name.
 const finishAdvice = "Once the application has the new URL, run understudy proxy --rotate %s --finish"
 
-func (p *proxySession) passwordFile() string {
+func (p *session) passwordFile() string {
 	return cmp.Or(p.flag("local-password-file"), p.instance.StateDir()+"/local-password")
 }
 
-func (p *proxySession) hasNoPassword() bool {
+func (p *session) hasNoPassword() bool {
 	isSet, _ := strconv.ParseBool(p.flag("no-password"))
 	return isSet
 }
 
 // removePasswordOnUndo keeps a failed installation's password from overriding that of the next login file.
-func (p *proxySession) removePasswordOnUndo() {
-	if !exists(p.machine.Root(), p.passwordFile()) {
-		p.changes.files = append(p.changes.files, func() error { return removeFile(p.changes.path(p.passwordFile())) })
+func (p *session) removePasswordOnUndo() {
+	if !host.Exists(p.machine.Root(), p.passwordFile()) {
+		p.changes.OnUndo(func() error { return host.RemoveFile(p.changes.Path(p.passwordFile())) })
 	}
 }
 
 // usesPassword reports whether the service's URL, which has the given address, contains a password.
-func (p *proxySession) usesPassword(address string) bool {
+func (p *session) usesPassword(address string) bool {
 	return !p.hasNoPassword() && !strings.HasPrefix(address, "/")
 }
 
 // planPassword chooses the password to add, if any, and verifies that the service can use it at address.
-func (p *proxySession) planPassword(address string) error {
+func (p *session) planPassword(address string) error {
 	// A password file that the operator has named in proxy.env takes precedence over a login file.
 	if p.Name == "" && p.usesPassword(address) && p.flag("local-password-file") == "" {
 		p.Password = p.Login.Proxy.Password
@@ -55,7 +56,7 @@ func (p *proxySession) planPassword(address string) error {
 
 	// Configuration management may repeat the original command during a rotation. If that made the old password the latest,
 	// --finish would revoke the one that the application now uses.
-	text, err := readOptional(p.machine.Root(), p.passwordFile())
+	text, err := host.ReadOptional(p.machine.Root(), p.passwordFile())
 	if err != nil {
 		return err
 	}
@@ -71,8 +72,8 @@ func (p *proxySession) planPassword(address string) error {
 }
 
 // passwordsWithNew returns the text that the password file needs for its last password to be p.Password.
-func (p *proxySession) passwordsWithNew() (text string, changed bool, err error) {
-	if text, err = readOptional(p.machine.Root(), p.passwordFile()); err != nil {
+func (p *session) passwordsWithNew() (text string, changed bool, err error) {
+	if text, err = host.ReadOptional(p.machine.Root(), p.passwordFile()); err != nil {
 		return "", false, err
 	}
 	passwords := strings.Fields(text)
@@ -87,7 +88,7 @@ func (p *proxySession) passwordsWithNew() (text string, changed bool, err error)
 
 // addPassword makes the proxy at address accept p.Password. The earlier ones remain valid, because the application is still
 // using one of them.
-func (p *proxySession) addPassword(ctx context.Context, address string) error {
+func (p *session) addPassword(ctx context.Context, address string) error {
 	if p.Password == "" {
 		return nil
 	}
@@ -97,7 +98,7 @@ func (p *proxySession) addPassword(ctx context.Context, address string) error {
 		return err
 	}
 	if changed {
-		if err := p.changes.writeFile(p.passwordFile(), text, 0o600); err != nil {
+		if err := p.changes.WriteFile(p.passwordFile(), text, 0o600); err != nil {
 			return err
 		}
 		p.printf("added the password, and the previous one stays valid. "+finishAdvice, p.displayName())
@@ -106,9 +107,9 @@ func (p *proxySession) addPassword(ctx context.Context, address string) error {
 }
 
 // awaitPassword waits until the proxy at address has reloaded its passwords, and so accepts or rejects password as wanted.
-func (p *proxySession) awaitPassword(ctx context.Context, address, password string, wantAccepted bool) error {
+func (p *session) awaitPassword(ctx context.Context, address, password string, wantAccepted bool) error {
 	// A stopped proxy reads the file when it starts. Until then, any local user could hold its port and receive the password.
-	if !p.changes.isActive(ctx, p.instance.Socket()) {
+	if !p.changes.IsActive(ctx, p.instance.Socket()) {
 		return ctx.Err()
 	}
 
@@ -127,7 +128,7 @@ func (p *proxySession) awaitPassword(ctx context.Context, address, password stri
 }
 
 // redisURL returns the URL of the running service, and warns if other hosts may have another one.
-func (p *proxySession) redisURL(address string) (string, error) {
+func (p *session) redisURL(address string) (string, error) {
 	if strings.HasPrefix(address, "/") {
 		return "unix://" + address, nil
 	}
@@ -144,7 +145,7 @@ func (p *proxySession) redisURL(address string) (string, error) {
 	}
 
 	file := p.passwordFile()
-	text, err := safepath.ReadFile(p.changes.path(file))
+	text, err := safepath.ReadFile(p.changes.Path(file))
 	if err == nil {
 		text, err = textfile.Decode(text)
 	}
@@ -176,7 +177,7 @@ func (p *proxySession) redisURL(address string) (string, error) {
 	return p.urlWithPassword(address, password), nil
 }
 
-func (p *proxySession) urlWithPassword(address, password string) string {
+func (p *session) urlWithPassword(address, password string) string {
 	// Unlike url.UserPassword, this also escapes the characters that a shell would interpret.
 	return "redis://:" + url.QueryEscape(password) + "@" + cmp.Or(p.flag("expose-as"), address)
 }

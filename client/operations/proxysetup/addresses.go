@@ -1,15 +1,18 @@
-package setup
+package proxysetup
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"net"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"understudy.example/client/operations/host"
 )
 
 // The range of derived ports lies below those of Redis Sentinel, Kubernetes' node ports and outgoing connections.
@@ -24,10 +27,10 @@ func DerivedPort(name string) uint16 {
 }
 
 // planAddresses chooses the sockets, and returns their addresses before and after the installation.
-func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []string, err error) {
+func (p *session) planAddresses(ctx context.Context) (current, wanted []string, err error) {
 	listen := p.Listen
-	isNew := !exists(p.machine.Root(), p.instance.ConfigFile("login")) &&
-		!exists(p.machine.Root(), dropIn(p.instance.Socket(), "listen"))
+	isNew := !host.Exists(p.machine.Root(), p.instance.ConfigFile("login")) &&
+		!host.Exists(p.machine.Root(), dropIn(p.instance.Socket(), "listen"))
 	if len(listen) == 0 && isNew && p.Login.Proxy.Port != 0 {
 		listen = []string{fmt.Sprintf("localhost:%d", p.Login.Proxy.Port)}
 	}
@@ -40,10 +43,10 @@ func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []str
 	}
 
 	// The operator may just have added a drop-in.
-	if err := p.changes.systemctl(ctx, "daemon-reload"); err != nil {
+	if err := p.changes.Systemctl(ctx, "daemon-reload"); err != nil {
 		return nil, nil, err
 	}
-	current, err = p.configuredAddresses(ctx)
+	current, err = p.service().Addresses(ctx)
 	if p.addresses == nil {
 		return current, current, err
 	}
@@ -52,7 +55,7 @@ func (p *proxySession) planAddresses(ctx context.Context) (current, wanted []str
 
 // checkSockets checks that the wanted addresses are free, or held by this instance. There is no fallback to another port,
 // because the application's hosts would then need different URLs.
-func (p *proxySession) checkSockets(ctx context.Context, wanted, held []string) error {
+func (p *session) checkSockets(ctx context.Context, wanted, held []string) error {
 	for i, address := range wanted {
 		if slices.Contains(held, address) {
 			continue
@@ -75,14 +78,14 @@ func (p *proxySession) checkSockets(ctx context.Context, wanted, held []string) 
 }
 
 // checkHealthAddress checks that the proxy, which opens that socket itself, could listen on a changed --health-listen.
-func (p *proxySession) checkHealthAddress(ctx context.Context, old string, held []string) error {
+func (p *session) checkHealthAddress(ctx context.Context, old string, held []string) error {
 	address := p.flag("health-listen")
 	if address == "" || address == old {
 		return nil
 	}
 
 	// This command runs as root, so listening would not reveal a privileged port.
-	text, _ := os.ReadFile(p.changes.path("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
+	text, _ := os.ReadFile(p.changes.Path("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
 	lowest, _ := strconv.Atoi(strings.TrimSpace(string(text))) // 0 if unknown
 	if port, _ := strconv.Atoi(addrPort(address)); port != 0 && port < lowest {
 		return reject("the service is unprivileged: give --health-listen a port of at least %d", lowest)
@@ -102,20 +105,7 @@ func sharesPort(address string, others ...string) bool {
 	return slices.ContainsFunc(others, func(other string) bool { return addrPort(other) == addrPort(address) })
 }
 
-// configuredAddresses returns the socket unit's addresses other than the relay's, of which there is at least one.
-func (p *proxySession) configuredAddresses(ctx context.Context) (addresses []string, err error) {
-	text, err := p.machine.Run(ctx, "systemctl", "show", "--value", "--property", "Listen", p.instance.Socket())
-	if err != nil {
-		return nil, err
-	}
-
-	for line := range strings.SplitSeq(text, "\n") {
-		if address, ok := strings.CutSuffix(line, " (Stream)"); ok && address != p.instance.RelaySocket() {
-			addresses = append(addresses, address)
-		}
-	}
-	if len(addresses) == 0 {
-		return nil, reject("%[1]s has no address: check it with systemctl cat %[1]s", p.instance.Socket())
-	}
-	return addresses, nil
+func addrPort(address string) string {
+	_, port, _ := net.SplitHostPort(address)
+	return port
 }

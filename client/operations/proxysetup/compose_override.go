@@ -1,15 +1,11 @@
-package setup
+package proxysetup
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
 
-	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/sys/proxyunit"
 )
 
@@ -85,42 +81,4 @@ func hasOwnLines(text string) bool {
 		text = text[:first[0]]
 	}
 	return strings.TrimSpace(text) != ""
-}
-
-// editFile changes a user's file in place, so that it keeps its owner, mode and ACL. It creates a missing file.
-func (c *changes) editFile(name string, edit func(text string) string) error {
-	file := c.path(name)
-	f, err := safepath.OpenFile(file, os.O_RDWR, 0)
-	if errors.Is(err, fs.ErrNotExist) {
-		return c.writeFile(name, edit(""), 0o644)
-	}
-	if err != nil {
-		return err
-	}
-	c.open = append(c.open, f)
-
-	text, err := safepath.ReadAll(f)
-	if err != nil {
-		return err
-	}
-	before, after := string(text), edit(string(text))
-	if before == after {
-		return nil
-	}
-
-	c.files = append(c.files, func() error { return rewrite(f, after, before) })
-	return rewrite(f, before, after)
-}
-
-// rewrite changes the contents of f. It skips the common prefix, so that a crash during an append cannot corrupt that.
-func rewrite(f *os.File, before, after string) error {
-	same := 0
-	for same < min(len(before), len(after)) && before[same] == after[same] {
-		same++
-	}
-
-	if _, err := f.WriteAt([]byte(after[same:]), int64(same)); err != nil {
-		return err
-	}
-	return errors.Join(f.Truncate(int64(len(after))), f.Sync())
 }

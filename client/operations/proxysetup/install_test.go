@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -25,11 +26,11 @@ const sharedPassword = "the-shared-password"
 
 // proxyHost simulates systemd and one proxy service.
 type proxyHost struct {
-	Local
+	host.Local
 	t       *testing.T
 	root    string
 	server  *httptest.Server
-	options ProxyOptions
+	options Options
 	out     strings.Builder
 
 	active    map[string]bool
@@ -43,7 +44,7 @@ type proxyHost struct {
 func newProxyHost(t *testing.T) *proxyHost {
 	h := &proxyHost{t: t, root: t.TempDir(), active: map[string]bool{}, listenErr: errors.ErrUnsupported}
 	h.write("/run/systemd/system/unit", "")
-	h.write("/lib/systemd/system/"+unitName(kindProxy), "")
+	h.write("/lib/systemd/system/"+host.ProxyTemplate, "")
 	h.server = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(h.server.Close)
 
@@ -114,14 +115,14 @@ func (h *proxyHost) write(name, text string) {
 
 func (h *proxyHost) installs(wantURL string) {
 	h.t.Helper()
-	url, err := InstallProxy(h.t.Context(), h, h.options, &h.out)
+	url, err := Install(h.t.Context(), h, h.options, &h.out)
 	require.NoError(h.t, err)
 	require.Equal(h.t, wantURL, url)
 }
 
 func (h *proxyHost) fails(wantText string) {
 	h.t.Helper()
-	_, err := InstallProxy(h.t.Context(), h, h.options, &h.out)
+	_, err := Install(h.t.Context(), h, h.options, &h.out)
 	require.ErrorContains(h.t, err, wantText)
 }
 

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 )
 
@@ -37,7 +38,7 @@ func (h *proxyHost) fakeCompose(_ context.Context, _ string, args ...string) (st
 		return "", "", nil
 	}
 	for _, name := range overrideFiles {
-		if text, _ := readOptional(h.root, "/srv/"+name); relayDocument.MatchString(text) {
+		if text, _ := host.ReadOptional(h.root, "/srv/"+name); relayDocument.MatchString(text) {
 			return fmt.Sprintf(`{"services": {"web": {}, "cache": {"entrypoint": ["--relay"], "command": [%q], "volumes": [{"source": %q}]}}}`,
 				proxyunit.RelaySocketName, proxyunit.RelayRoot+"shop"), "", nil
 		}
@@ -110,7 +111,7 @@ func TestInstallCompose_LeavesNothingOnFailure(t *testing.T) {
 	} {
 		h := newComposeHost(t)
 		fault(h)
-		_, err := InstallProxy(t.Context(), h, h.options, &h.out)
+		_, err := Install(t.Context(), h, h.options, &h.out)
 
 		require.ErrorContains(t, err, wantText)
 		require.NotContains(t, err.Error()+h.out.String(), "hunter2")
@@ -186,17 +187,6 @@ func TestInstallCompose_FollowsNoLinks(t *testing.T) {
 	}
 }
 
-func TestLeave_KeepsDataInsideItsDirectory(t *testing.T) {
-	h := newProxyHost(t)
-	h.write("/etc/cron.d/other", "")
-	h.write(dataDir(kindNode)+"/job", "planted by the node's account")
-	require.NoError(t, os.Symlink(h.root+"/etc/cron.d", h.root+dataDir(kindNode)+"/"+archivePrefix+"1"))
-
-	s := &session{machine: h, out: &h.out, changes: changes{machine: h}}
-	require.ErrorContains(t, s.archive(t.Context(), archivePrefix+"1"), "move the data")
-	require.NoFileExists(t, h.root+"/etc/cron.d/job")
-}
-
 func TestInstallCompose_AloneForgetsRelay(t *testing.T) {
 	const file = proxyunit.StateRoot + "shop/relay-state"
 	h := newComposeHost(t)
@@ -229,7 +219,7 @@ func (h *proxyHost) followRelayPasswords() {
 }
 
 func (h *proxyHost) rotateCompose(password string) error {
-	url, err := RotateProxyPassword(h.t.Context(), h, "shop", NewPasswords{Compose: password}, &h.out)
+	url, err := RotatePassword(h.t.Context(), h, "shop", NewPasswords{Compose: password}, &h.out)
 	require.Empty(h.t, url)
 	return err
 }
@@ -249,7 +239,7 @@ func TestRotateCompose_KeepsEarlierPasswordsUntilFinished(t *testing.T) {
 	require.Equal(t, "secret\ntypo\nnew one", h.composePasswords(), "the original command was repeated")
 
 	for range 2 {
-		require.NoError(t, FinishProxyRotation(t.Context(), h, "shop", &h.out))
+		require.NoError(t, FinishRotation(t.Context(), h, "shop", &h.out))
 		require.Equal(t, "new one", h.composePasswords())
 	}
 
@@ -311,7 +301,7 @@ func TestRotateCompose_KeepsPasswordValidAtEachStep(t *testing.T) {
 		}
 	}}
 	for _, password := range []string{"typo", "secret"} {
-		_, err := RotateProxyPassword(t.Context(), observed, "shop", NewPasswords{Compose: password}, &h.out)
+		_, err := RotatePassword(t.Context(), observed, "shop", NewPasswords{Compose: password}, &h.out)
 		require.NoError(t, err)
 	}
 	require.Equal(t, "typo\nsecret", h.composePasswords())

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/proxyunit"
 )
@@ -24,12 +25,12 @@ type ComposeOptions struct {
 	Run func(ctx context.Context, stdin string, args ...string) (stdout, stderr string, err error)
 }
 
-func (p *proxySession) projectHas(name string) bool {
-	return exists(p.machine.Root(), filepath.Join(p.Compose.Dir, name))
+func (p *session) projectHas(name string) bool {
+	return host.Exists(p.machine.Root(), filepath.Join(p.Compose.Dir, name))
 }
 
 // planCompose checks the project, and chooses the files that need the relay.
-func (p *proxySession) planCompose(ctx context.Context) error {
+func (p *session) planCompose(ctx context.Context) error {
 	if p.Compose == nil {
 		return nil
 	}
@@ -40,7 +41,7 @@ func (p *proxySession) planCompose(ctx context.Context) error {
 
 	// This comes before Compose, which would follow a link and wait for a pipe.
 	override := filepath.Join(p.Compose.Dir, chooseOverride(p.projectHas))
-	text, err := readOptional(p.machine.Root(), override)
+	text, err := host.ReadOptional(p.machine.Root(), override)
 	if err != nil {
 		return err
 	}
@@ -67,11 +68,11 @@ func rejectProject(err error) error {
 }
 
 // planFileList checks one way of starting the project, and notes it unless it already runs this instance's relay.
-func (p *proxySession) planFileList(ctx context.Context, list fileList, overrideText string) error {
+func (p *session) planFileList(ctx context.Context, list fileList, overrideText string) error {
 	if slices.ContainsFunc(p.relayless, func(other fileList) bool { return other.last == list.last }) {
 		return nil
 	}
-	text, err := readOptional(p.machine.Root(), list.last)
+	text, err := host.ReadOptional(p.machine.Root(), list.last)
 	if err != nil {
 		return err
 	}
@@ -100,7 +101,7 @@ func (p *proxySession) planFileList(ctx context.Context, list fileList, override
 }
 
 // checkProject verifies that the service can safely become a relay. text has the files that may contain our documents.
-func (p *proxySession) checkProject(project composeProject, text string) error {
+func (p *session) checkProject(project composeProject, text string) error {
 	if mode := project.Services[p.Compose.Service].NetworkMode; mode != "" && mode != "bridge" {
 		return reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
 			"omit --compose, and give the application REDIS_URL", p.Compose.Service, mode)
@@ -123,7 +124,7 @@ func (p *proxySession) checkProject(project composeProject, text string) error {
 }
 
 // warnOfChanges reports what the service's clients would notice.
-func (p *proxySession) warnOfChanges(redis composeService) {
+func (p *session) warnOfChanges(redis composeService) {
 	if p.Compose.NoPassword && redis.option("--requirepass") != "" {
 		p.printf("warning: the old Redis has --requirepass, but the relay will need no password: " +
 			"to keep it, rerun with --compose-password-file FILE")
@@ -140,8 +141,8 @@ func (p *proxySession) warnOfChanges(redis composeService) {
 func (c *ComposeOptions) keepsPassword() bool { return c.Password == "" && !c.NoPassword }
 
 // checkRelaySocket verifies that the operator has decided on the socket's password, and that the relay could connect.
-func (p *proxySession) checkRelaySocket(ctx context.Context) error {
-	if p.Compose.keepsPassword() && !exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName)) {
+func (p *session) checkRelaySocket(ctx context.Context) error {
+	if p.Compose.keepsPassword() && !host.Exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName)) {
 		return reject("--compose needs the password that the application sends to Redis: " +
 			"add --compose-password-file FILE, or --compose-no-password if it sends none")
 	}
@@ -159,7 +160,7 @@ func (p *proxySession) checkRelaySocket(ctx context.Context) error {
 }
 
 // writeRelay writes the relay's password and then its socket, because a proxy does not start with only the socket.
-func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, needsRestart bool, err error) {
+func (p *session) writeRelay(ctx context.Context) (socketAdded, needsRestart bool, err error) {
 	if p.Compose == nil {
 		return false, false, nil
 	}
@@ -176,14 +177,14 @@ func (p *proxySession) writeRelay(ctx context.Context) (socketAdded, needsRestar
 
 // writeRelayDocuments adds the relay to the project's files. It leaves the containers alone, so that the old Redis can
 // still be copied.
-func (p *proxySession) writeRelayDocuments(ctx context.Context) error {
+func (p *session) writeRelayDocuments(ctx context.Context) error {
 	if len(p.relayless) == 0 {
 		return nil
 	}
 
 	addRelay := func(text string) string { return withRelay(text, p.Compose.Service, p.instance.RelayDir()) }
 	for _, list := range p.relayless {
-		if err := p.changes.editFile(list.last, addRelay); err != nil {
+		if err := p.changes.EditFile(list.last, addRelay); err != nil {
 			return err
 		}
 
@@ -210,9 +211,9 @@ func (p *proxySession) writeRelayDocuments(ctx context.Context) error {
 
 // forgetRelay makes the project count as not switched yet, so that the proxy is not unused before its relay has started.
 // Without --compose it does nothing, because the remedies for other faults rerun the installer too.
-func (p *proxySession) forgetRelay() error {
+func (p *session) forgetRelay() error {
 	if p.Compose == nil {
 		return nil
 	}
-	return removeFile(p.changes.path(p.instance.StateDir() + "/" + proxy.RelayStateName))
+	return host.RemoveFile(p.changes.Path(p.instance.StateDir() + "/" + proxy.RelayStateName))
 }

@@ -1,30 +1,34 @@
-package setup
+// Package proxysetup runs an application's proxy as a systemd service: [Install], [RotatePassword] and [Remove].
+//
+// Like those of package setup, the commands run their checks before they modify anything, can be rerun after being killed,
+// and change the machine through package host. What they know of the cluster comes from [setup.Membership].
+//
+// Start with install.go. instance.go, addresses.go and flags.go plan the service, access.go creates its map and login,
+// password.go sets the local password, and units.go writes the files and starts the units. compose.go and compose_*.go
+// turn a Compose project's Redis into a relay. installed.go finds a proxy for rotation.go and removal.go.
+//
+// The package may import pkg and the CLI's other packages, except cli.
+package proxysetup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"understudy.example/client/internal/admin"
-	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/proxyunit"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/transport/secure"
 )
 
-// These must match deploy/package/proxy.service.
-const (
-	kindProxy     = "proxy@"
-	keyProxyFlags = "PROXY_FLAGS"
-)
+// keyProxyFlags must match deploy/package/proxy.service.
+const keyProxyFlags = "PROXY_FLAGS"
 
 // proxyTimeout limits each of the waits for the cluster and for the proxy.
 const proxyTimeout = 30 * time.Second
 
-// ProxyOptions configures [InstallProxy].
-type ProxyOptions struct {
+// Options configures [Install].
+type Options struct {
 	// Name is the application's name, for which a cluster machine creates a map and a login. It excludes Login.
 	Name string
 	// Password is the local password for Name. If it is empty, a service keeps its own, and a new one gets a random one.
@@ -48,36 +52,21 @@ type ProxyOptions struct {
 	CheckLogin func(ctx context.Context, mapName string) error
 }
 
-// proxySession holds the state of [InstallProxy], or of a command that changes an installed proxy.
-type proxySession struct {
-	*session
-	ProxyOptions
-	instance  proxyunit.Instance
-	installed *secure.LoginFile // the instance's current login, or nil
-	env       settings          // the planned proxy.env
-	addresses []string          // the planned sockets, or nil to keep the current ones
-
-	access    accessPlan // zero without Name
-	relayless []fileList // the ways of starting the Compose project that lack the relay
-	isFailing bool       // the running proxy cannot read its map
-}
-
-// InstallProxy installs a login, starts its proxy service and waits until that serves. It returns the Redis URL. A running
+// Install installs a login, starts its proxy service and waits until that serves. It returns the Redis URL. A running
 // service is restarted only if its settings change.
 //
 // A failure rolls back the changes to the machine. A new map and user remain, because another machine may already be using
 // the map, and a rerun replaces the user.
-func InstallProxy(ctx context.Context, m Machine, o ProxyOptions, out io.Writer) (redisURL string, err error) {
-	if !hasSystemd(m) {
+func Install(ctx context.Context, m host.Machine, o Options, out io.Writer) (redisURL string, err error) {
+	if !host.HasSystemd(m) {
 		return "", reject("systemd is not running on this machine: have your supervisor run this command without --install")
 	}
-	s, err := lockMachine(m, kindProxy, out)
+	p, err := lockMachine(m, o, out)
 	if err != nil {
 		return "", err
 	}
-	defer s.close()
+	defer p.close()
 
-	p := &proxySession{session: s, ProxyOptions: o}
 	if err := p.plan(ctx); err != nil {
 		return "", err
 	}
@@ -87,13 +76,13 @@ func InstallProxy(ctx context.Context, m Machine, o ProxyOptions, out io.Writer)
 	}
 	redisURL, err = p.install(ctx)
 	if err != nil {
-		return "", p.changes.undo(ctx, err)
+		return "", p.changes.Undo(ctx, err)
 	}
 	return redisURL, nil
 }
 
 // install applies the plan to the machine. The files that applications use come last, when the proxy is serving.
-func (p *proxySession) install(ctx context.Context) (redisURL string, err error) {
+func (p *session) install(ctx context.Context) (redisURL string, err error) {
 	if err := p.start(ctx); err != nil {
 		return "", err
 	}
@@ -124,7 +113,7 @@ func (p *proxySession) install(ctx context.Context) (redisURL string, err error)
 	return redisURL, p.forgetRelay()
 }
 
-func (p *proxySession) saveURL(redisURL string) error {
+func (p *session) saveURL(redisURL string) error {
 	if _, err := p.update(p.instance.ConfigFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
 		return err
 	}
@@ -132,28 +121,20 @@ func (p *proxySession) saveURL(redisURL string) error {
 	return nil
 }
 
-// displayName returns the operand with which other commands find this proxy.
-func (p *proxySession) displayName() string { return cmp.Or(p.Name, string(p.instance)) }
-
-func (p *proxySession) flag(name string) string {
-	value, _ := cutFlag(strings.Fields(p.env.get(keyProxyFlags)), name)
-	return value
-}
-
 // hasNewMap reports whether the login's map changes, which is the only part of that file that a proxy does not reread.
-func (p *proxySession) hasNewMap() bool { return p.installed == nil || p.installed.Map != p.Login.Map }
+func (p *session) hasNewMap() bool { return p.installed == nil || p.installed.Map != p.Login.Map }
 
 // plan chooses the instance, its flags and its addresses, and runs the preflight checks.
-func (p *proxySession) plan(ctx context.Context) error {
+func (p *session) plan(ctx context.Context) error {
 	if err := p.chooseInstance(); err != nil {
 		return err
 	}
 
-	text, err := readEnvFile(p.machine.Root(), p.instance.ConfigFile("proxy.env"))
+	text, err := host.ReadEnvFile(p.machine.Root(), p.instance.ConfigFile("proxy.env"))
 	if err != nil {
 		return err
 	}
-	p.env = settings{text: text}
+	p.env = text
 	oldHealth := p.flag("health-listen")
 	p.env = withProxyFlags(p.env, p.Flags)
 
@@ -170,15 +151,15 @@ func (p *proxySession) plan(ctx context.Context) error {
 	}
 
 	// The check cannot see flags in an operator's drop-in, so it must not block a rotated login, which needs no restart.
-	if p.env.text != text || p.addresses != nil || p.hasNewMap() {
-		if err := p.CheckFlags(splitArgs(p.env.get(keyProxyFlags)), wanted); err != nil {
+	if p.env != text || p.addresses != nil || p.hasNewMap() {
+		if err := p.CheckFlags(splitArgs(p.env.Get(keyProxyFlags)), wanted); err != nil {
 			return fmt.Errorf("nothing was installed, because the proxy would not start: %w", err)
 		}
 	}
 
 	// The instance releases its own addresses when it restarts.
 	var held []string
-	if p.changes.isActive(ctx, p.instance.Socket()) {
+	if p.changes.IsActive(ctx, p.instance.Socket()) {
 		held = current
 	}
 	if err := p.checkSockets(ctx, wanted, held); err != nil {
@@ -196,7 +177,7 @@ func (p *proxySession) plan(ctx context.Context) error {
 	}
 
 	// The cluster is serving, so a proxy that is not needs a restart. After a restore, it still expects the old cluster's ID.
-	if p.Name != "" && p.isRunning(ctx) {
+	if p.Name != "" && p.service().IsRunning(ctx) {
 		ctx, cancel := context.WithTimeout(ctx, proxyTimeout)
 		defer cancel()
 		p.isFailing = admin.CheckProxy(ctx, p.machine.Dial, current[0]) != nil
@@ -204,13 +185,8 @@ func (p *proxySession) plan(ctx context.Context) error {
 	return nil
 }
 
-// mapName returns the map that the proxy will serve.
-func (p *proxySession) mapName() string {
-	return cmp.Or(p.flag("map"), p.Login.Map, protocol.DefaultMapName)
-}
-
 // checkAccess runs the preflight checks that need the cluster.
-func (p *proxySession) checkAccess(ctx context.Context) error {
+func (p *session) checkAccess(ctx context.Context) error {
 	if p.Name != "" {
 		if err := p.planAccess(ctx); err != nil {
 			return fmt.Errorf("nothing was changed: %w", err)

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -6,12 +6,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"understudy.example/client/operations/host"
 )
 
 // withProxyFlags returns env with the given flags added to PROXY_FLAGS, in place of their earlier values.
-func withProxyFlags(env settings, flags map[string]string) settings {
+func withProxyFlags(env host.EnvFile, flags map[string]string) host.EnvFile {
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
-		old, others := cutFlag(strings.Fields(env.get(keyProxyFlags)), name)
+		old, others := cutFlag(strings.Fields(env.Get(keyProxyFlags)), name)
 		if old == flags[name] {
 			continue
 		}
@@ -19,7 +21,7 @@ func withProxyFlags(env settings, flags map[string]string) settings {
 		if flags[name] != "" {
 			others = append(others, "--"+name+"="+flags[name])
 		}
-		env = env.with(setting{keyProxyFlags, strings.Join(others, " ")})
+		env = env.With(keyProxyFlags, strings.Join(others, " "))
 	}
 	return env
 }

@@ -1,4 +1,4 @@
-package setup
+package proxysetup
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -168,7 +169,7 @@ func TestRealCompose_GuideRestoresOverride(t *testing.T) {
 				require.NoError(t, err, string(out))
 			}
 			require.Equal(t, own, h.read(override))
-			require.Equal(t, own != "", exists(h.root, override))
+			require.Equal(t, own != "", host.Exists(h.root, override))
 		})
 	}
 }

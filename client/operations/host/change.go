@@ -1,0 +1,248 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"understudy.example/client/internal/safepath"
+)
+
+// UndoTimeout is the timeout for a full rollback. It exceeds the time a unit may take to stop.
+const UndoTimeout = 3 * time.Minute
+
+// Changes modifies a machine and records how to roll each modification back. Every step leaves the machine in a state
+// from which the command can be rerun.
+type Changes struct {
+	Machine     Machine
+	Out         io.Writer // receives messages for the operator
+	UndoMessage string    // overrides Undo's message when other changes remain on the machine
+
+	lock  io.Closer
+	files []func() error // undo log of file changes
+	open  []*os.File     // files that the undo log needs
+	units []unitState
+}
+
+// unitState is a unit's state before it was first modified.
+type unitState struct {
+	name            string
+	enabled, active bool
+	restarted       bool
+}
+
+// Path returns where this process finds the machine's file with the given name.
+func (c *Changes) Path(name string) string { return filepath.Join(c.Machine.Root(), name) }
+
+// MkdirParent creates file's parent directory. The daemons do not run as root, so the directory is made world-readable
+// regardless of the umask.
+func (c *Changes) MkdirParent(file string) error {
+	name := filepath.Dir(file)
+	if _, err := os.Stat(name); err == nil {
+		return nil
+	}
+	if err := c.MkdirParent(name); err != nil {
+		return err
+	}
+
+	parent, base, err := safepath.OpenParent(name)
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+	if err := parent.Mkdir(base, 0o755); err != nil {
+		return err
+	}
+	c.files = append(c.files, func() error { return RemoveFile(name) })
+
+	dir, err := safepath.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Chmod(0o755)
+}
+
+// WriteFile creates a file with the given mode, or replaces an existing file's contents.
+func (c *Changes) WriteFile(name, text string, mode fs.FileMode) error {
+	file := c.Path(name)
+	if err := c.MkdirParent(file); err != nil {
+		return err
+	}
+
+	old, err := safepath.ReadFile(file)
+	undo := func() error { return ReplaceFile(file, old, mode) }
+	if errors.Is(err, fs.ErrNotExist) {
+		undo = func() error { return RemoveFile(file) }
+	} else if err != nil {
+		return err
+	}
+
+	c.files = append(c.files, undo)
+	return ReplaceFile(file, []byte(text), mode)
+}
+
+// ReplaceFile writes a file atomically and durably, preserving an existing file's mode and owner.
+func ReplaceFile(file string, text []byte, mode fs.FileMode) error {
+	return ReplaceFileLike(file, text, mode, nil)
+}
+
+// ReplaceFileLike is like [ReplaceFile], but takes the mode and owner from like, unless that is nil.
+func ReplaceFileLike(file string, text []byte, mode fs.FileMode, like fs.FileInfo) error {
+	dir, base, err := safepath.OpenParent(file)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
+	if like == nil {
+		like, _ = dir.Lstat(base) // nil for a new file
+	}
+	owner, group := -1, -1
+	if like != nil && like.Mode().IsRegular() {
+		mode = like.Mode().Perm()
+		if stat, ok := like.Sys().(*syscall.Stat_t); ok {
+			owner, group = int(stat.Uid), int(stat.Gid)
+		}
+	}
+
+	f, temp, err := safepath.CreateTemp(dir, base)
+	if err != nil {
+		return fmt.Errorf("write %s: %w", file, err)
+	}
+	_, err = f.Write(text)
+	if err := errors.Join(err, f.Chown(owner, group), f.Chmod(mode), f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, dir.Remove(temp))
+	}
+	if err := dir.Rename(temp, base); err != nil {
+		return errors.Join(err, dir.Remove(temp))
+	}
+	return safepath.SyncDir(dir)
+}
+
+// RemoveFile removes a file or an empty directory, if it exists.
+func RemoveFile(file string) error {
+	dir, base, err := safepath.OpenParent(file)
+	if err != nil {
+		return IgnoreMissing(err)
+	}
+	defer dir.Close()
+	return IgnoreMissing(dir.Remove(base))
+}
+
+// IgnoreMissing returns err, or nil if it reports a missing file.
+func IgnoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// Systemctl runs systemctl. [Changes.Undo] does not roll that back.
+func (c *Changes) Systemctl(ctx context.Context, args ...string) error {
+	_, err := c.Machine.Run(ctx, "systemctl", args...)
+	return err
+}
+
+// IsActive reports whether systemd is running the unit.
+func (c *Changes) IsActive(ctx context.Context, unit string) bool {
+	return isActive(ctx, c.Machine, unit)
+}
+
+// Start enables and starts a unit. A running unit is restarted only if restart is set.
+func (c *Changes) Start(ctx context.Context, unit string, restart bool) error {
+	enabled, active := c.Systemctl(ctx, "is-enabled", unit) == nil, c.IsActive(ctx, unit)
+	if enabled && active && !restart {
+		return nil
+	}
+	if err := ctx.Err(); err != nil {
+		return err // enabled and active are unreliable now, so undo could stop a running unit.
+	}
+	c.units = append(c.units, unitState{unit, enabled, active, restart})
+	verb, summary := "start", "started"
+	if restart && active {
+		verb, summary = "restart", "restarted"
+	}
+	if err := c.Systemctl(ctx, "enable", unit); err != nil {
+		return err
+	}
+	if err := c.Systemctl(ctx, verb, unit); err != nil {
+		log, logErr := c.Machine.Run(ctx, "journalctl", "--unit", unit, "--lines", "8", "--output", "cat", "--no-pager")
+		if logErr != nil {
+			return err
+		}
+		return fmt.Errorf("%s failed to start. Last log lines:\n%s", unit, log)
+	}
+	fmt.Fprintf(c.Out, "%s %s; enabled at boot\n", summary, unit)
+	return nil
+}
+
+// OnUndo makes [Changes.Undo] call restore after it has reverted all later changes to files.
+func (c *Changes) OnUndo(restore func() error) { c.files = append(c.files, restore) }
+
+// StopOnUndo makes [Changes.Undo] stop and disable a unit, regardless of its prior state.
+func (c *Changes) StopOnUndo(unit string) {
+	c.units = slices.DeleteFunc(c.units, func(u unitState) bool { return u.name == unit })
+	c.units = append(c.units, unitState{name: unit})
+}
+
+// StartOnUndo makes [Changes.Undo] start a unit after those that have been modified so far.
+func (c *Changes) StartOnUndo(unit string) {
+	c.units = append(c.units, unitState{name: unit, enabled: true, active: true})
+}
+
+// Permanently runs step, whose changes to files [Changes.Undo] will keep.
+func (c *Changes) Permanently(step func() error) error {
+	earlier := c.files
+	defer func() { c.files = earlier }()
+	return step()
+}
+
+// HasChangedFiles reports whether [Changes.Undo] has any file to restore.
+func (c *Changes) HasChangedFiles() bool { return len(c.files) > 0 }
+
+// Undo rolls back all changes, even if ctx has been canceled by Ctrl-C. It returns cause, combined with any rollback
+// error. New units are stopped before their files are removed, and existing units are restarted after their files are
+// restored.
+func (c *Changes) Undo(ctx context.Context, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), UndoTimeout)
+	defer cancel()
+	var err error
+	for _, u := range c.units {
+		if !u.active {
+			err = errors.Join(err, c.Systemctl(ctx, "stop", u.name))
+		}
+		if !u.enabled {
+			err = errors.Join(err, c.Systemctl(ctx, "disable", u.name))
+		}
+	}
+	if err != nil { // A daemon may still be using the files.
+		return fmt.Errorf("%w\nRollback failed: %w", cause, err)
+	}
+	for _, undo := range slices.Backward(c.files) {
+		err = errors.Join(err, undo())
+	}
+	if HasSystemd(c.Machine) {
+		err = errors.Join(err, c.Systemctl(ctx, "daemon-reload"))
+	}
+	for _, u := range c.units {
+		if u.active && u.restarted {
+			err = errors.Join(err, c.Systemctl(ctx, "restart", u.name))
+		} else if u.active {
+			err = errors.Join(err, c.Systemctl(ctx, "start", u.name))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nRollback incomplete: %w", cause, err)
+	}
+	fmt.Fprintln(c.Out, cmp.Or(c.UndoMessage, "rolled back all changes to this machine"))
+	return cause
+}

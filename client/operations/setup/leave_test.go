@@ -1,0 +1,33 @@
+package setup
+
+import (
+	"context"
+	"io"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/operations/host"
+)
+
+// bareMachine has only files. It runs no programs, and reports that they succeeded.
+type bareMachine struct {
+	host.Local
+	root string
+}
+
+func (m bareMachine) Root() string { return m.root }
+
+func (bareMachine) Run(context.Context, string, ...string) (string, error) { return "", nil }
+
+func TestLeave_KeepsDataInsideItsDirectory(t *testing.T) {
+	m := bareMachine{root: t.TempDir()}
+	s := &session{machine: m, out: io.Discard, changes: changes{host.Changes{Machine: m}}}
+	require.NoError(t, s.changes.WriteFile("/etc/cron.d/other", "", 0o600))
+	require.NoError(t, s.changes.WriteFile(dataDir(kindNode)+"/job", "planted by the node's account", 0o600))
+	require.NoError(t, os.Symlink(m.root+"/etc/cron.d", m.root+dataDir(kindNode)+"/"+archivePrefix+"1"))
+
+	require.ErrorContains(t, s.archive(t.Context(), archivePrefix+"1"), "move the data")
+	require.NoFileExists(t, m.root+"/etc/cron.d/job")
+}
