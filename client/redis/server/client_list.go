@@ -79,23 +79,23 @@ func (l clientLine) flags() string {
 type clientFilter func(clientLine) bool
 
 // CLIENT INFO
-func (c *conn) describeClient() resp.Reply {
-	c.publishStatus()
-	return resp.Verbatim{Format: "txt", Text: c.entry.line().String()}
+func (a *admin) describeClient() resp.Reply {
+	a.status.publish()
+	return resp.Verbatim{Format: "txt", Text: a.status.entry.line().String()}
 }
 
 // CLIENT LIST [TYPE type|ID id [id ...]]
-func (c *conn) listClients(options []string) resp.Reply {
+func (a *admin) listClients(options []string) resp.Reply {
 	selects, rejection := parseListFilter(options)
 	if rejection != nil {
 		return rejection
 	}
 
-	c.publishStatus()
-	peers := c.readPeers()
-	return c.buildLargeReply(func() resp.Reply {
+	a.status.publish()
+	peers := a.readPeers()
+	return a.buildLargeReply(func() resp.Reply {
 		lines := announcedClients(peers)
-		for _, e := range c.server.clients.all() {
+		for _, e := range a.server.clients.all() {
 			lines = append(lines, e.line())
 		}
 
@@ -115,12 +115,12 @@ func (c *conn) listClients(options []string) resp.Reply {
 const peersTimeout = 3 * time.Second
 
 // readPeers returns the records of the other proxies, or none in an outage, when operators need CLIENT LIST the most.
-func (c *conn) readPeers() *presence.Peers {
-	ctx, cancel := context.WithTimeout(c.session.ctx, peersTimeout)
+func (a *admin) readPeers() *presence.Peers {
+	ctx, cancel := context.WithTimeout(a.session.ctx, peersTimeout)
 	defer cancel()
 
-	if !c.server.readsFail.Load() {
-		if peers, err := c.pipeline.cluster.Peers(routing.WithWantedFunc(ctx, nil)); err == nil {
+	if !a.server.readsFail.Load() {
+		if peers, err := a.pipeline.cluster.Peers(routing.WithWantedFunc(ctx, nil)); err == nil {
 			return peers
 		}
 	}
@@ -163,7 +163,7 @@ func parseClientType(text string) (clientFilter, resp.Reply) {
 // CLIENT KILL [ID id] [TYPE type] [USER name] [ADDR address] [LADDR address] [SKIPME YES|NO]
 //
 // It closes only this proxy's connections.
-func (c *conn) killClients(options []string) resp.Reply {
+func (a *admin) killClients(options []string) resp.Reply {
 	hasOnlyAddress := len(options) == 1
 	if hasOnlyAddress {
 		options = []string{"ADDR", options[0], "SKIPME", "NO"}
@@ -176,23 +176,23 @@ func (c *conn) killClients(options []string) resp.Reply {
 	filters := map[string]clientFilter{}
 	for pair := range slices.Chunk(append([]string{"SKIPME", "YES"}, options...), 2) {
 		name := strings.ToUpper(pair[0])
-		filter, rejection := parseKillFilter(name, pair[1], c.session.id)
+		filter, rejection := parseKillFilter(name, pair[1], a.session.id)
 		if rejection != nil {
 			return rejection
 		}
 		filters[name] = filter
 	}
 
-	c.publishStatus()
+	a.status.publish()
 	var killed int64
-	for _, e := range c.server.clients.all() {
+	for _, e := range a.server.clients.all() {
 		if !matchesAll(filters, e.line()) {
 			continue
 		}
 
 		killed++
-		if e == c.entry {
-			c.session.closing = true // It still gets this reply.
+		if e == a.status.entry {
+			a.session.closing = true // It still gets this reply.
 		} else {
 			e.disconnect()
 		}

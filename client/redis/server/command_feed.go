@@ -33,15 +33,15 @@ type commandFeed struct {
 }
 
 // MONITOR
-func (c *conn) monitor([]string) resp.Reply {
-	if c.session.isMonitoring {
+func (a *admin) monitor([]string) resp.Reply {
+	if a.session.isMonitoring {
 		return resp.ReplyOK
 	}
 
-	c.session.isMonitoring = true
-	c.server.feed.add(c.out, func() {
-		c.pipeline.respond(resp.ReplyOK)
-		c.out.send()
+	a.session.isMonitoring = true
+	a.server.feed.add(a.session.out, func() {
+		a.pipeline.respond(resp.ReplyOK)
+		a.session.out.send()
 	})
 	return responded{}
 }
@@ -62,15 +62,15 @@ func (f *commandFeed) remove(out *output) {
 	f.isActive.Store(len(f.outputs) > 0)
 }
 
-// show sends the command that c has received. It never waits, but disconnects the clients that are too far behind.
-func (f *commandFeed) show(c *conn, args []string) {
-	name := c.session.command.Name
+// show sends the command that s has received for db. It never waits, but disconnects clients that are too far behind.
+func (f *commandFeed) show(s *session, db executor.Database, args []string) {
+	name := s.command.Name
 	if !f.isActive.Load() || isAdministrative(name, args) {
 		return
 	}
 
 	args = redactArguments(name, args)
-	f.broadcast(appendFeedLine(nil, *c.tx.currentDatabase(), c.in.socket.address, args), c.out)
+	f.broadcast(appendFeedLine(nil, db, s.out.socket.address, args), s.out)
 }
 
 // appendFeedLine appends a command as MONITOR shows it.

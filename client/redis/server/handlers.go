@@ -16,7 +16,7 @@ import (
 // handler executes a command that needs the state of its connection.
 type handler struct {
 	// run returns the reply, or [responded].
-	run   func(c *conn, args []string) resp.Reply
+	run   func(d *dispatcher, args []string) resp.Reply
 	flags handlerFlags
 }
 
@@ -46,9 +46,9 @@ func Commands() []*commands.Entry {
 func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[*commands.Entry]handler) {
 	byName := map[string]handler{
 		"select":   {onTransaction((*transaction).selectDatabase), immediate},
-		"dbsize":   {(*conn).dbsize, 0},
-		"flushdb":  {(*conn).flush, 0},
-		"flushall": {(*conn).flush, 0},
+		"dbsize":   {(*dispatcher).dbsize, 0},
+		"flushdb":  {(*dispatcher).flush, 0},
+		"flushall": {(*dispatcher).flush, 0},
 
 		"subscribe":    {onSubscriber((*subscriber).subscribe, presence.Channel), whileSubscribed},
 		"psubscribe":   {onSubscriber((*subscriber).subscribe, presence.Pattern), whileSubscribed},
@@ -63,20 +63,20 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 		"watch":   {onTransaction((*transaction).watch), immediate | withKeys},
 		"unwatch": {onTransaction((*transaction).unwatch), immediate},
 
-		"eval":       {(*conn).eval, immediate | withKeys},
-		"evalsha":    {(*conn).eval, immediate | withKeys},
-		"eval_ro":    {(*conn).eval, immediate | withKeys},
-		"evalsha_ro": {(*conn).eval, immediate | withKeys},
-		"script":     {(*conn).script, 0},
+		"eval":       {(*dispatcher).eval, immediate | withKeys},
+		"evalsha":    {(*dispatcher).eval, immediate | withKeys},
+		"eval_ro":    {(*dispatcher).eval, immediate | withKeys},
+		"evalsha_ro": {(*dispatcher).eval, immediate | withKeys},
+		"script":     {(*dispatcher).script, 0},
 
 		"auth":   {onSession((*session).auth), beforeLogin},
 		"hello":  {onSession((*session).hello), beforeLogin},
-		"quit":   {(*conn).quit, immediate | beforeLogin | whileSubscribed},
-		"client": {(*conn).client, 0},
-		"wait":   {(*conn).wait, 0},
+		"quit":   {(*dispatcher).quit, immediate | beforeLogin | whileSubscribed},
+		"client": {(*dispatcher).client, 0},
+		"wait":   {(*dispatcher).wait, 0},
 
-		"monitor": {(*conn).monitor, 0},
-		"slowlog": {(*conn).slowlog, 0},
+		"monitor": {onAdmin((*admin).monitor), 0},
+		"slowlog": {onAdmin((*admin).slowlog), 0},
 	}
 
 	table := commands.NewTable(h, log)
@@ -89,91 +89,98 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 	return table, handlers
 }
 
-func onSession(run func(*session, []string) resp.Reply) func(*conn, []string) resp.Reply {
-	return func(c *conn, args []string) resp.Reply { return run(c.session, args) }
+// configHandler executes the subcommands of CONFIG that [changesConfig] selects.
+var configHandler = handler{run: onAdmin((*admin).configure)}
+
+func onAdmin(run func(*admin, []string) resp.Reply) func(*dispatcher, []string) resp.Reply {
+	return func(d *dispatcher, args []string) resp.Reply { return run(d.admin, args) }
 }
 
-func onTransaction(run func(*transaction, []string) resp.Reply) func(*conn, []string) resp.Reply {
-	return func(c *conn, args []string) resp.Reply { return run(c.tx, args) }
+func onSession(run func(*session, []string) resp.Reply) func(*dispatcher, []string) resp.Reply {
+	return func(d *dispatcher, args []string) resp.Reply { return run(d.session, args) }
+}
+
+func onTransaction(run func(*transaction, []string) resp.Reply) func(*dispatcher, []string) resp.Reply {
+	return func(d *dispatcher, args []string) resp.Reply { return run(d.tx, args) }
 }
 
 func onSubscriber(
 	run func(*subscriber, []string, presence.Kind) resp.Reply, kind presence.Kind,
-) func(*conn, []string) resp.Reply {
-	return func(c *conn, args []string) resp.Reply { return run(c.subscriber, args[1:], kind) }
+) func(*dispatcher, []string) resp.Reply {
+	return func(d *dispatcher, args []string) resp.Reply { return run(d.subscriber, args[1:], kind) }
 }
 
 // QUIT
-func (c *conn) quit(args []string) resp.Reply {
-	c.subscriber.drain()
-	return c.session.quit(args)
+func (d *dispatcher) quit(args []string) resp.Reply {
+	d.subscriber.drain()
+	return d.session.quit(args)
 }
 
 // DBSIZE
-func (c *conn) dbsize([]string) resp.Reply {
-	return c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
-		return cluster.Count(ctx, c.session.database)
+func (d *dispatcher) dbsize([]string) resp.Reply {
+	return d.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		return cluster.Count(ctx, d.session.database)
 	})
 }
 
 // FLUSHDB|FLUSHALL [SYNC|ASYNC]
-func (c *conn) flush(args []string) resp.Reply {
+func (d *dispatcher) flush(args []string) resp.Reply {
 	if len(args) > 1 && !commands.IsSubcommand(args, "SYNC", 0) && !commands.IsSubcommand(args, "ASYNC", 0) {
 		return resp.ReplySyntaxError
 	}
 
 	all := strings.EqualFold(args[0], "FLUSHALL")
-	isShared := c.server.options.HomeMap == protocol.DefaultMapName && !c.server.options.MayFlushDefault
-	if isShared && (all || c.session.database == 0) { // Frameworks flush to clear their own cache.
+	isShared := d.server.options.HomeMap == protocol.DefaultMapName && !d.server.options.MayFlushDefault
+	if isShared && (all || d.session.database == 0) { // Frameworks flush to clear their own cache.
 		return resp.Failuref(resp.CodeNoPermission, "%s would delete every application's keys in the map default: "+
 			"run understudy map create NAME, and start the proxy with --map NAME", strings.ToUpper(args[0]))
 	}
 
-	defer c.server.tracking.InvalidateAll()
-	return c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
-		return resp.ReplyOK, cluster.Flush(ctx, c.session.database, all)
+	defer d.server.tracking.InvalidateAll()
+	return d.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		return resp.ReplyOK, cluster.Flush(ctx, d.session.database, all)
 	})
 }
 
 // EVAL|EVAL_RO script numkeys [key ...] [arg ...]
 // EVALSHA|EVALSHA_RO sha1 numkeys [key ...] [arg ...]
-func (c *conn) eval(args []string) resp.Reply {
-	cmd, script, rejection := c.server.scripts.Bind(c.session.command.Name, args)
+func (d *dispatcher) eval(args []string) resp.Reply {
+	cmd, script, rejection := d.server.scripts.Bind(d.session.command.Name, args)
 	if rejection != nil {
-		return c.tx.deferReply(rejection)
+		return d.tx.deferReply(rejection)
 	}
 
-	r := c.submit(cmd, args, c.tx.scriptBytes(script))
+	r := d.submit(cmd, args, d.tx.scriptBytes(script))
 	if r == replyQueued {
-		c.tx.scripts[script] = true
+		d.tx.scripts[script] = true
 	}
 	return r
 }
 
 // SCRIPT LOAD|EXISTS|FLUSH ...
-func (c *conn) script(args []string) resp.Reply { return c.server.scripts.Manage(args) }
+func (d *dispatcher) script(args []string) resp.Reply { return d.server.scripts.Manage(args) }
 
 // PING [message]
 //
 // ping implements PING outside a transaction. While reads are failing, it waits or fails as a read does.
-func (c *conn) ping(args []string) resp.Reply {
+func (d *dispatcher) ping(args []string) resp.Reply {
 	if len(args) > 2 {
 		return resp.WrongArity("ping")
 	}
 
-	if c.server.readsFail.Load() {
-		failure := c.pipeline.query(func(ctx context.Context, _ *engine.Conn) (resp.Reply, error) {
-			return nil, c.server.options.Engine.Probe(ctx)
+	if d.server.readsFail.Load() {
+		failure := d.pipeline.query(func(ctx context.Context, _ *engine.Conn) (resp.Reply, error) {
+			return nil, d.server.options.Engine.Probe(ctx)
 		})
 		if failure != nil {
 			return failure
 		}
 	}
 
-	if c.subscriber.isRestricted() {
+	if d.subscriber.isRestricted() {
 		return []resp.Reply{"pong", strings.Join(args[1:], "")}
 	}
-	return c.runAlone(args)
+	return d.runAlone(args)
 }
 
 // CLIENT ID|GETNAME|INFO
@@ -181,31 +188,31 @@ func (c *conn) ping(args []string) resp.Reply {
 // CLIENT SETINFO|TRACKING|LIST|KILL ...
 //
 // The other subcommands go directly to [replyMode.set] and [tracker.setCaching].
-func (c *conn) client(args []string) resp.Reply {
+func (d *dispatcher) client(args []string) resp.Reply {
 	switch {
 	case commands.IsSubcommand(args, "ID", 0):
-		return c.session.id
+		return d.session.id
 	case commands.IsSubcommand(args, "SETINFO", 2):
-		return c.session.library.set(args[2], args[3])
+		return d.session.library.set(args[2], args[3])
 	case commands.IsSubcommand(args, "SETNAME", 1):
 		if rejection := checkClientName(args[2]); rejection != nil {
 			return rejection
 		}
-		c.session.name = args[2]
+		d.session.name = args[2]
 		return resp.ReplyOK
 	case commands.IsSubcommand(args, "GETNAME", 0):
-		if c.session.name == "" {
+		if d.session.name == "" {
 			return nil
 		}
-		return c.session.name
+		return d.session.name
 	case strings.EqualFold(args[1], "TRACKING") && len(args) > 2:
-		return c.tracker.set(args[2], args[3:])
+		return d.tracker.set(args[2], args[3:])
 	case strings.EqualFold(args[1], "LIST"):
-		return c.listClients(args[2:])
+		return d.admin.listClients(args[2:])
 	case commands.IsSubcommand(args, "INFO", 0):
-		return c.describeClient()
+		return d.admin.describeClient()
 	case strings.EqualFold(args[1], "KILL") && len(args) > 2:
-		return c.killClients(args[2:])
+		return d.admin.killClients(args[2:])
 	}
 	return commands.RejectSubcommand(args,
 		"ID", "INFO", "LIST", "KILL", "GETNAME", "SETNAME", "SETINFO", "REPLY", "TRACKING", "CACHING")
@@ -214,7 +221,7 @@ func (c *conn) client(args []string) resp.Reply {
 // WAIT numreplicas timeout
 //
 // wait never blocks, because a write is acknowledged only after all in-sync standbys have stored it.
-func (c *conn) wait(args []string) resp.Reply {
+func (d *dispatcher) wait(args []string) resp.Reply {
 	_, isCount := resp.ParseInteger(args[1])
 	timeout, isTimeout := resp.ParseInteger(args[2])
 	switch {
@@ -225,5 +232,5 @@ func (c *conn) wait(args []string) resp.Reply {
 	case timeout < 0:
 		return resp.Errorf("timeout is negative")
 	}
-	return int64(c.pipeline.cluster.Standbys())
+	return int64(d.pipeline.cluster.Standbys())
 }

@@ -43,20 +43,20 @@ func (m *replyMode) set(mode string) resp.Reply {
 
 // keepRepliesAligned handles the unsupported commands after which a client does not expect exactly one reply per command.
 // Clients match replies by position, so an error alone would give later commands each other's values.
-func (c *conn) keepRepliesAligned(args []string) {
+func (d *dispatcher) keepRepliesAligned(args []string) {
 	var isMisaligned bool
-	switch c.session.command.Name {
+	switch d.session.command.Name {
 	case "replconf": // Redis does not reply to a replica's acknowledgments.
 		if len(args) > 1 && len(args)%2 == 1 && (strings.EqualFold(args[1], "ACK") || strings.EqualFold(args[1], "GETACK")) {
-			c.session.replies.skipsCurrent = true
+			d.session.replies.skipsCurrent = true
 		}
 	case "reset": // The client expects replies to resume, and messages to stop.
-		isMisaligned = c.session.replies.isOff || c.subscriber.isRestricted() || c.session.isMonitoring
+		isMisaligned = d.session.replies.isOff || d.subscriber.isRestricted() || d.session.isMonitoring
 	case "client": // Redis changes the mode in the middle of EXEC's reply, which leaves that incomplete.
-		isMisaligned = c.tx.isOpen && commands.IsSubcommand(args, "REPLY", 1)
+		isMisaligned = d.tx.isOpen && commands.IsSubcommand(args, "REPLY", 1)
 	}
 
 	if isMisaligned {
-		c.session.closing = true
+		d.session.closing = true
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
@@ -101,7 +102,25 @@ func (s *settings) parse(pairs []string) (changes settingChanges, rejection resp
 	return changes, nil
 }
 
-// changesConfig reports whether args, which invoke CONFIG, need [conn.configure]. Package commands has the other
+// Settings returns the settings of Redis that have a true value here.
+func (s *statistics) Settings(db executor.Database) map[string]string {
+	s.requested.Notify()
+
+	settings := map[string]string{
+		"cluster-enabled":  "no",
+		"databases":        strconv.Itoa(redisformat.NumDatabases),
+		"maxmemory-policy": s.evictionPolicy(db),
+	}
+	s.settings.addTo(settings)
+	if size := s.size.Load(); size != nil { // A limit outlasts an outage.
+		if _, limit := memoryUsage(size.value); limit != nil {
+			settings["maxmemory"] = strconv.FormatInt(*limit, 10)
+		}
+	}
+	return settings
+}
+
+// changesConfig reports whether args, which invoke CONFIG, need [admin.configure]. Package commands has the other
 // subcommands, because a transaction may contain them.
 func changesConfig(args []string) bool {
 	return len(args) > 1 && (strings.EqualFold(args[1], "SET") || strings.EqualFold(args[1], "RESETSTAT"))
@@ -109,40 +128,40 @@ func changesConfig(args []string) bool {
 
 // CONFIG SET name value [name value ...]
 // CONFIG RESETSTAT
-func (c *conn) configure(args []string) resp.Reply {
+func (a *admin) configure(args []string) resp.Reply {
 	isSet := strings.EqualFold(args[1], "SET")
 	switch {
 	case isSet && len(args) >= 4 && len(args)%2 == 0:
-		return c.changeSettings(args[2:])
+		return a.changeSettings(args[2:])
 	case !isSet && len(args) == 2:
-		c.server.stats.reset()
+		a.server.stats.reset()
 		return resp.ReplyOK
 	}
 	return resp.WrongArity("config|" + strings.ToLower(args[1]))
 }
 
 // changeSettings changes all the settings in pairs of names and values, or none.
-func (c *conn) changeSettings(pairs []string) resp.Reply {
-	changes, rejection := c.server.settings.parse(pairs)
+func (a *admin) changeSettings(pairs []string) resp.Reply {
+	changes, rejection := a.server.settings.parse(pairs)
 	if rejection != nil {
 		return rejection
 	}
 
 	if changes.notifications != nil { // It comes first, because only it can fail.
-		failure := c.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
+		failure := a.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
 			return nil, cluster.SetNotifications(ctx, *changes.notifications)
 		})
 		if failure != nil {
 			return failure
 		}
-		c.server.settings.notifications.Store(changes.notifications)
+		a.server.settings.notifications.Store(changes.notifications)
 	}
 
 	for setting, value := range changes.own {
 		setting.Store(value)
 	}
-	if c.server.settings.idleSeconds.Load() > 0 {
-		c.server.startIdleTimeout()
+	if a.server.settings.idleSeconds.Load() > 0 {
+		a.server.startIdleTimeout()
 	}
 	return resp.ReplyOK
 }
@@ -151,11 +170,11 @@ func (c *conn) changeSettings(pairs []string) resp.Reply {
 //
 // A client that names the setting may add to it, so it waits for the current value. An exporter that asks for all settings
 // must not hang in an outage, and gets the last known one.
-func (c *conn) refreshSettings(patterns []string) resp.Reply {
+func (a *admin) refreshSettings(patterns []string) resp.Reply {
 	refresh := func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
 		classes, err := cluster.Notifications(ctx)
 		if err == nil {
-			c.server.settings.notifications.Store(&classes)
+			a.server.settings.notifications.Store(&classes)
 		}
 		return nil, err
 	}
@@ -166,11 +185,11 @@ func (c *conn) refreshSettings(patterns []string) resp.Reply {
 
 	switch {
 	case slices.ContainsFunc(patterns, names):
-		return c.pipeline.query(refresh)
-	case slices.ContainsFunc(patterns, matches) && !c.server.readsFail.Load():
-		ctx, cancel := context.WithTimeout(c.session.ctx, keyspaceTimeout)
+		return a.pipeline.query(refresh)
+	case slices.ContainsFunc(patterns, matches) && !a.server.readsFail.Load():
+		ctx, cancel := context.WithTimeout(a.session.ctx, keyspaceTimeout)
 		defer cancel()
-		_, _ = refresh(routing.WithWantedFunc(ctx, nil), c.pipeline.cluster)
+		_, _ = refresh(routing.WithWantedFunc(ctx, nil), a.pipeline.cluster)
 	}
 	return nil
 }

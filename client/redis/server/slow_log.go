@@ -119,10 +119,10 @@ func (l *slowLog) reset() {
 
 // SLOWLOG GET [count]
 // SLOWLOG LEN|RESET
-func (c *conn) slowlog(args []string) resp.Reply {
+func (a *admin) slowlog(args []string) resp.Reply {
 	const defaultCount, all = 10, -1
 
-	slow := &c.server.slow
+	slow := &a.server.slow
 	switch {
 	case commands.IsSubcommand(args, "LEN", 0):
 		return int64(len(slow.latest(all)))
@@ -130,13 +130,13 @@ func (c *conn) slowlog(args []string) resp.Reply {
 		slow.reset()
 		return resp.ReplyOK
 	case commands.IsSubcommand(args, "GET", 0):
-		return c.buildLargeReply(func() resp.Reply { return slow.latest(defaultCount) })
+		return a.buildLargeReply(func() resp.Reply { return slow.latest(defaultCount) })
 	case commands.IsSubcommand(args, "GET", 1):
 		count, ok := resp.ParseInteger(args[2])
 		if !ok || count < all {
 			return resp.Errorf("count should be greater than or equal to -1")
 		}
-		return c.buildLargeReply(func() resp.Reply { return slow.latest(count) })
+		return a.buildLargeReply(func() resp.Reply { return slow.latest(count) })
 	}
 	return commands.RejectSubcommand(args, "GET", "LEN", "RESET")
 }

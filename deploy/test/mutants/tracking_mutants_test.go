@@ -20,7 +20,7 @@ func TestRedisTrackingMutants(t *testing.T) {
 		mutant.One("an idle watch proves nothing", tracking+"/watch.go", "w.request.After >= target", "true || w.request.After >= target"),
 		mutant.One("a needless watch ends", tracking+"/watch.go", "for isNeeded() {", "for true {"),
 		mutant.One("a write invalidates before it replies", pipeline, "p.server.tracking.Bytes() > 0", "false"),
-		mutant.One("so does a flush", redisServer+"/handlers.go", "defer c.server.tracking.InvalidateAll()", ""),
+		mutant.One("so does a flush", redisServer+"/handlers.go", "defer d.server.tracking.InvalidateAll()", ""),
 		mutant.One("a connection closes with its target", tracker, "t.out.disconnect()", ""),
 		mutant.One("its target learns when it closes", tracker, "t.targetID == t.id", "true"),
 		mutant.One("no message is taken for a reply", redisServer+"/subscriber.go", "!resp3 && s.registered == 0", "false"))
