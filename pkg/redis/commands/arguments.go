@@ -2,6 +2,7 @@ package commands
 
 import (
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -80,13 +81,38 @@ func (w *words) next() string {
 	return word
 }
 
+// beginsWith reports whether the next argument is the option, in any case.
+func (w *words) beginsWith(option string) bool {
+	return len(*w) > 0 && strings.EqualFold((*w)[0], option)
+}
+
 // accept consumes the next argument if it is the option, in any case.
 func (w *words) accept(option string) bool {
-	found := len(*w) > 0 && strings.EqualFold((*w)[0], option)
+	found := w.beginsWith(option)
 	if found {
 		w.next()
 	}
 	return found
+}
+
+// flag declares an option that has no value.
+type flag struct {
+	name  string
+	isSet *bool
+}
+
+// flags consumes arguments up to the first that is none of the declared flags, and sets those that it finds. As in Redis,
+// they may be repeated and in any order, so the caller checks for conflicts afterwards.
+func (w *words) flags(declared ...flag) {
+	for {
+		i := slices.IndexFunc(declared, func(f flag) bool { return w.beginsWith(f.name) })
+		if i < 0 {
+			return
+		}
+
+		*declared[i].isSet = true
+		w.next()
+	}
 }
 
 func (w *words) expect(option string) { executor.Check(w.accept(option), resp.ReplySyntaxError) }

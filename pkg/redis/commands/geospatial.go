@@ -72,18 +72,7 @@ func pointReply(p geo.Point) resp.Reply {
 func geoadd(c *executor.Call) resp.Reply {
 	var o addOptions
 	args := words(c.Args[2:])
-	for isOption := true; isOption; {
-		switch {
-		case args.accept("NX"):
-			o.ifAbsent = true
-		case args.accept("XX"):
-			o.ifExists = true
-		case args.accept("CH"):
-			o.countsChanges = true
-		default:
-			isOption = false
-		}
-	}
+	args.flags(flag{"NX", &o.ifAbsent}, flag{"XX", &o.ifExists}, flag{"CH", &o.countsChanges})
 	executor.Check(len(args) > 0 && len(args)%3 == 0, resp.ReplySyntaxError)
 	executor.Check(!o.ifAbsent || !o.ifExists, resp.ReplySyntaxError)
 

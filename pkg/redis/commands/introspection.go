@@ -102,8 +102,8 @@ func newCatalog(entries []*Entry) *catalog {
 	flags := map[string]resp.SetReply{}
 	for words, names := range commandsByFlags {
 		for name := range strings.FieldsSeq(names) {
-			for flag := range strings.FieldsSeq(words) {
-				flags[name] = append(flags[name], resp.Status(flag))
+			for word := range strings.FieldsSeq(words) {
+				flags[name] = append(flags[name], resp.Status(word))
 			}
 		}
 	}

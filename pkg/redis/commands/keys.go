@@ -222,20 +222,10 @@ type expireCondition struct {
 	ifLater, ifEarlier      bool // GT and LT
 }
 
-func parseExpireCondition(args []string) (c expireCondition) {
-	for _, arg := range args {
-		switch keyword(arg) {
-		case "NX":
-			c.ifPermanent = true
-		case "XX":
-			c.ifExpiring = true
-		case "GT":
-			c.ifLater = true
-		case "LT":
-			c.ifEarlier = true
-		default:
-			executor.Raise(resp.Errorf("Unsupported option %.64s", arg))
-		}
+func parseExpireCondition(args words) (c expireCondition) {
+	args.flags(flag{"NX", &c.ifPermanent}, flag{"XX", &c.ifExpiring}, flag{"GT", &c.ifLater}, flag{"LT", &c.ifEarlier})
+	if len(args) > 0 {
+		executor.Raise(resp.Errorf("Unsupported option %.64s", args[0]))
 	}
 
 	executor.Check(!c.ifPermanent || (!c.ifExpiring && !c.ifLater && !c.ifEarlier),

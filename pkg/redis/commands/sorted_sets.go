@@ -128,24 +128,11 @@ type addOptions struct {
 
 // parse parses the arguments after the key.
 func (o *addOptions) parse(c *executor.Call, args words) (members []collection.Member) {
-	for isOption := true; isOption; {
-		switch {
-		case args.accept("NX"):
-			o.ifAbsent = true
-		case args.accept("XX"):
-			o.ifExists = true
-		case args.accept("GT"):
-			o.ifGreater = true
-		case args.accept("LT"):
-			o.ifLess = true
-		case args.accept("CH"):
-			o.countsChanges = true
-		case args.accept("INCR"):
-			o.increments = true
-		default:
-			isOption = false
-		}
-	}
+	args.flags(
+		flag{"NX", &o.ifAbsent}, flag{"XX", &o.ifExists},
+		flag{"GT", &o.ifGreater}, flag{"LT", &o.ifLess},
+		flag{"CH", &o.countsChanges}, flag{"INCR", &o.increments},
+	)
 
 	executor.Check(len(args) > 0 && len(args)%2 == 0, resp.ReplySyntaxError)
 	executor.Check(!o.ifAbsent || !o.ifExists, "ERR XX and NX options at the same time are not compatible")
