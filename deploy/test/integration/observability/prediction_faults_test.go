@@ -225,9 +225,13 @@ func predictedFaults() []predictedFault {
 		quickFault("late admin request", targetCurrentLeader, sendExpiredPauseRequest),
 		withProblem("name taken during a freeze", targetNodes|targetSpare, framework.ReplaceDuringFreeze, framework.QuickSettleDelay, "another name").
 			withHeadline(targetNodes|targetSpare, diagnose.NodeRejected),
+		// TLS handshakes fail in both directions, as if every firewall lacked a rule for this node, so the status lists each
+		// machine's port. The node's own comes first only if it prevents a failover, which a second standby keeps possible.
 		predictedFault{
 			name: "large packets lost at a node, with encryption", targets: targetNodes, inject: linkFault(memnet.Link{MTU: 1300}), secret: true,
-		}.withOptionalHeadline(targetNodes, diagnose.NodePortBlocked),
+			settleTime: blockedPortDelay,
+		}.withSharedHeadline(targetOneOfTwoStandbys, diagnose.ConnectionsBlocked).withHeadline(targetPrimary|targetStandby, diagnose.NodePortBlocked).
+			withOptionalHeadline(targetAsyncStandby, diagnose.ReplicationFailing),
 
 		// Slow flushes.
 		withProblem("slow flushes", targetNodes, framework.SlowFlushes(framework.SlowFlush), framework.SlowDiskDetectionDelay, "about 150 ms").

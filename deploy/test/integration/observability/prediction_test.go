@@ -85,6 +85,7 @@ const (
 	targetOnlyMonitor
 	targetLeader // of three monitors
 	targetFollower
+	targetOneOfTwoStandbys // also a targetStandby, so its headline must be added first
 
 	targetNodes              = targetPrimary | targetStandby | targetAsyncStandby // nodes with a replica
 	targetReplicatedMonitors = targetLeader | targetFollower
@@ -124,7 +125,7 @@ func targetsByKind() [][]faultTarget {
 		},
 		{
 			{"standby", targetStandby, shape(2, 2, 1), standby},
-			{"one of two standbys", targetStandby, shape(3, 3, 1), standby},
+			{"one of two standbys", targetStandby | targetOneOfTwoStandbys, shape(3, 3, 1), standby},
 			{"standby with three monitors", targetStandby, shape(2, 2, 3), standby},
 		},
 		{{"spare", targetSpare, shape(3, 2, 1), spare}},
