@@ -13,7 +13,7 @@ import (
 	"strings"
 	"syscall"
 
-	"understudy.example/pkg/sys/disk"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/sys/textfile"
 )
 
@@ -149,19 +149,20 @@ func (s Settings) createPassword(name string) ([]string, error) {
 
 // writeNewFile creates a private file atomically, so that neither a crash nor a concurrent reader finds it empty.
 func writeNewFile(name, text string) error {
-	temp, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*"+disk.TempSuffix)
+	dir, err := os.OpenRoot(filepath.Dir(name))
 	if err != nil {
 		return err
 	}
-	defer os.Remove(temp.Name())
+	defer dir.Close()
 
-	_, err = temp.WriteString(text)
-	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
+	f, err := safepath.NewPendingFile(dir, filepath.Base(name))
+	if err != nil {
 		return err
 	}
+	defer func() { _ = f.Cleanup() }() // It does something only after another error.
 
-	if err := os.Link(temp.Name(), name); err != nil {
+	if _, err := f.WriteString(text); err != nil {
 		return err
 	}
-	return disk.OS().SyncDir("create the local password", filepath.Dir(name))
+	return f.Create()
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -113,7 +114,10 @@ func WriteFile(name string, write func(io.Writer) error) error {
 		return fmt.Errorf("%s is not a regular file: specify one, or use - for standard output", name)
 	}
 
-	f, temp, err := safepath.CreateTemp(dir, base)
+	// A [safepath.PendingFile] would need its final name in advance. It would also be hidden, so the large file that a
+	// killed run leaves behind would escape both the operator and the next run.
+	temp := fmt.Sprintf("%s.%d.tmp", base, rand.Uint32())
+	f, err := dir.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("create the backup %s: %w", name, err)
 	}

@@ -16,7 +16,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math/rand/v2"
 	"os"
 	"regexp"
 
@@ -108,13 +107,6 @@ func ReadAll(f *os.File) ([]byte, error) {
 		return nil, fmt.Errorf("%s is larger than %d MiB: check that it is the right file", f.Name(), MaxReadBytes>>20)
 	}
 	return data, err
-}
-
-// CreateTemp creates a file with mode 0600 in dir, and returns it with its name, which is base.NUMBER.tmp.
-func CreateTemp(dir *os.Root, base string) (f *os.File, name string, err error) {
-	name = fmt.Sprintf("%s.%d.tmp", base, rand.Uint32())
-	f, err = dir.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	return f, name, err
 }
 
 // SyncDir makes the changes to the entries of dir durable.

@@ -103,29 +103,27 @@ func ReplaceFileLike(file string, text []byte, mode fs.FileMode, like fs.FileInf
 	}
 	defer dir.Close()
 
-	if like == nil {
-		like, _ = dir.Lstat(base) // nil for a new file
-	}
-	owner, group := -1, -1
-	if like != nil && like.Mode().IsRegular() {
-		mode = like.Mode().Perm()
-		if stat, ok := like.Sys().(*syscall.Stat_t); ok {
-			owner, group = int(stat.Uid), int(stat.Gid)
-		}
-	}
-
-	f, temp, err := safepath.CreateTemp(dir, base)
+	f, err := safepath.NewPendingFile(dir, base)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
 	}
+	defer func() { _ = f.Cleanup() }() // It does something only after another error.
+
+	if like == nil {
+		like, _ = dir.Lstat(base) // nil for a new file
+	}
+	if like != nil && like.Mode().IsRegular() {
+		mode = like.Mode().Perm()
+		if err := f.CopyOwner(like); err != nil {
+			return err
+		}
+	}
+
 	_, err = f.Write(text)
-	if err := errors.Join(err, f.Chown(owner, group), f.Chmod(mode), f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, dir.Remove(temp))
+	if err := errors.Join(err, f.Chmod(mode)); err != nil {
+		return err
 	}
-	if err := dir.Rename(temp, base); err != nil {
-		return errors.Join(err, dir.Remove(temp))
-	}
-	return safepath.SyncDir(dir)
+	return f.Replace()
 }
 
 // RemoveFile removes a file or an empty directory, if it exists.

@@ -10,18 +10,17 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/rs/zerolog"
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
@@ -32,11 +31,10 @@ import (
 type loginWriter struct {
 	login    secure.LoginFile
 	name     string
-	dir      *os.Root    // stays open, so that swapping a parent cannot redirect the file
-	base     string      // the file's name in dir
-	existing fs.FileInfo // the user's existing login file at that name, or nil
-	temp     *os.File    // nil once it must be preserved
-	stdout   io.Writer   // if not nil, it receives the login and no file is written
+	dir      *os.Root              // stays open, so that swapping a parent cannot redirect the file
+	existing fs.FileInfo           // the user's existing login file at that name, or nil
+	temp     *safepath.PendingFile // nil once it must be preserved
+	stdout   io.Writer             // if not nil, it receives the login and no file is written
 
 	proxyChanged bool // the user exists, but its local password and port are new
 }
@@ -143,7 +141,7 @@ func checkUserIsNew(ctx context.Context, s framework.Session, req loginRequest) 
 func userExistsError(user, file string) error {
 	return problem.Errorf(problem.StaleVersion, "user %[1]s already exists, and its password cannot be shown again: "+
 		"update its login file with understudy user refresh-login FILE, "+
-		"or use understudy user rotate %[1]s --write-login %[2]s", user, flags.ShellQuote(file))
+		"or use understudy user rotate %[1]s --write-login %[2]s", user, shellescape.Quote(file))
 }
 
 // tryLogin verifies the credentials in f with a request that any user may send.
@@ -166,24 +164,22 @@ func tryLogin(ctx context.Context, s framework.Session, f *secure.LoginFile) err
 // createTemp writes text to a new private file in the target directory. A replacement inherits the old file's owner and
 // group so that the application can still read it, and also its mode unless that grants access to all users.
 func (w *loginWriter) createTemp(text []byte) (err error) {
-	if w.dir, w.base, err = safepath.OpenParent(w.name); err != nil {
+	var base string
+	if w.dir, base, err = safepath.OpenParent(w.name); err != nil {
 		return err
 	}
-	w.temp, _, err = safepath.CreateTemp(w.dir, w.base)
-	if err != nil {
+	if w.temp, err = safepath.NewPendingFile(w.dir, base); err != nil {
 		return err
 	}
 	if w.existing == nil {
 		return w.overwrite(text)
 	}
 
-	if current, err := w.dir.Lstat(w.base); err != nil || !os.SameFile(current, w.existing) {
+	if current, err := w.dir.Lstat(base); err != nil || !os.SameFile(current, w.existing) {
 		return cmp.Or(err, errors.New("it was just replaced"))
 	}
-	if owner, ok := w.existing.Sys().(*syscall.Stat_t); ok {
-		if err := w.temp.Chown(int(owner.Uid), int(owner.Gid)); err != nil {
-			return err
-		}
+	if err := w.temp.CopyOwner(w.existing); err != nil {
+		return err
 	}
 	if mode := w.existing.Mode().Perm(); mode&0o007 == 0 {
 		if err := w.temp.Chmod(mode); err != nil {
@@ -224,30 +220,28 @@ func (w *loginWriter) finish(password string) error {
 	if err := w.overwrite(w.login.Text()); err != nil {
 		return fmt.Errorf("%w: %w", errPasswordLost, err)
 	}
-	temp := w.temp.Name()
-	closeErr := w.temp.Close()
-	w.temp = nil
-	if err := errors.Join(closeErr, w.publish(filepath.Base(temp))); err != nil {
-		return fmt.Errorf("%s was changed, and its login is in %s: %w", w.login.User, temp, err)
+	err := w.publish()
+	if err == nil || errors.Is(err, safepath.ErrNotDurable) {
+		return err
 	}
-	return w.syncDir()
+
+	// The temporary file has the only copy of the password.
+	kept := w.temp
+	w.temp = nil
+	_ = kept.Close() // It is synced, and publish may have closed it.
+	return fmt.Errorf("%s was changed, and its login is in %s: %w", w.login.User, kept.Name(), err)
 }
 
-func (w *loginWriter) syncDir() error { return safepath.SyncDir(w.dir) }
-
-// publish moves the temporary file into place. It prefers link to rename because link fails if the name was taken
-// concurrently, but not all file systems support links.
-func (w *loginWriter) publish(temp string) error {
+// publish moves the temporary file into place. If the name was free, it fails if that was taken concurrently, unless the
+// file system lacks the hard links that this needs.
+func (w *loginWriter) publish() error {
 	if w.existing == nil {
-		err := w.dir.Link(temp, w.base)
-		if err == nil {
-			return w.dir.Remove(temp)
-		}
-		if errors.Is(err, fs.ErrExist) {
+		err := w.temp.Create()
+		if _, isLinkError := errors.AsType[*os.LinkError](err); !isLinkError || errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
-	return w.dir.Rename(temp, w.base)
+	return w.temp.Replace()
 }
 
 // close removes the temporary file unless it contains the new password. w may be nil.
@@ -258,9 +252,7 @@ func (w *loginWriter) close() {
 	defer w.dir.Close()
 
 	if w.temp != nil {
-		// The caller reports the original error, which matters more.
-		_ = w.temp.Close()
-		_ = w.dir.Remove(filepath.Base(w.temp.Name()))
+		_ = w.temp.Cleanup() // The caller reports the original error, which matters more.
 	}
 }
 

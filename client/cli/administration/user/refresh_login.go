@@ -3,7 +3,6 @@ package user
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 
 	"understudy.example/client/cli/framework"
 )
@@ -47,9 +46,9 @@ func (c *refreshLoginCommand) Run(ctx context.Context, s framework.Session) erro
 	if err := w.overwrite(w.login.Text()); err != nil {
 		return err
 	}
-	if err := w.publish(filepath.Base(w.temp.Name())); err != nil {
+	if err := w.publish(); err != nil {
 		return err
 	}
 	describeLoginFile(s, w, false)
-	return w.syncDir()
+	return nil
 }
