@@ -73,7 +73,7 @@ func (o *Options) Parse(c Command, args []string, stderr *spool.Writer) (given [
 	o.OpenFiles = quota.OpenFiles()
 	o.Freeze = freeze
 	o.Output = stderr
-	o.Supervisor = SupervisorFromEnv(os.Getenv)
+	o.Supervisor = SupervisorFromEnv()
 	o.flags = fs
 	o.restart = newRestartCheck("/", c.Kind, fs)
 

@@ -2,12 +2,11 @@ package daemon
 
 import (
 	"context"
-	"net"
 	"os"
-	"strconv"
 	"sync"
 	"time"
 
+	sddaemon "github.com/coreos/go-systemd/v22/daemon"
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/sys/wake"
@@ -24,27 +23,21 @@ type Supervisor struct {
 	BootID string
 }
 
-// SupervisorFromEnv returns the supervisor specified by the environment. The protocol is one datagram per message,
-// which does not justify a dependency.
-func SupervisorFromEnv(env func(string) string) Supervisor {
-	socket := env("NOTIFY_SOCKET")
-	if socket == "" {
+// SupervisorFromEnv returns the supervisor specified by the process's environment.
+func SupervisorFromEnv() Supervisor {
+	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return Supervisor{}
 	}
-	s := Supervisor{BootID: env("MACHINE_BOOT_ID"), Notify: func(message string) error {
-		conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
-		if err != nil {
+
+	watchdog, _ := sddaemon.SdWatchdogEnabled(false) // 0 if its variables are invalid
+	return Supervisor{
+		Notify: func(message string) error {
+			_, err := sddaemon.SdNotify(false, message)
 			return err
-		}
-		defer conn.Close()
-		_, err = conn.Write([]byte(message))
-		return err
-	}}
-	if pid := env("WATCHDOG_PID"); pid == "" || pid == strconv.Itoa(os.Getpid()) {
-		micros, _ := strconv.ParseInt(env("WATCHDOG_USEC"), 10, 64) // 0 if the variable is not set
-		s.Watchdog = time.Duration(micros) * time.Microsecond
+		},
+		Watchdog: watchdog,
+		BootID:   os.Getenv("MACHINE_BOOT_ID"),
 	}
-	return s
 }
 
 // startupWait is how long a slow startup may delay the units that are ordered after this process.
@@ -63,9 +56,9 @@ func (s Supervisor) LimitStartupWait(ctx context.Context, log zerolog.Logger) (s
 			return
 		}
 
-		s.notify("READY=1", log)
+		s.notify(sddaemon.SdNotifyReady, log)
 		for s.Watchdog > 0 && wake.Sleep(ctx, s.Watchdog/6) == nil {
-			s.notify("WATCHDOG=1", log)
+			s.notify(sddaemon.SdNotifyWatchdog, log)
 		}
 	})
 
@@ -89,7 +82,7 @@ func (s Supervisor) Run(ctx context.Context, n Network, address, path string, lo
 	if s.Notify == nil {
 		return nil
 	}
-	s.notify("READY=1", log)
+	s.notify(sddaemon.SdNotifyReady, log)
 	if s.Watchdog <= 0 {
 		return nil
 	}
@@ -100,7 +93,7 @@ func (s Supervisor) Run(ctx context.Context, n Network, address, path string, lo
 			return nil
 		}
 		if responded || !everResponded {
-			s.notify("WATCHDOG=1", log)
+			s.notify(sddaemon.SdNotifyWatchdog, log)
 		}
 		if !responded && !warned {
 			log.Warn().Str("address", address).Bool("will_be_killed", everResponded).

@@ -144,9 +144,11 @@ func TestSupervisorFromEnv(t *testing.T) {
 	ln, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	require.NoError(t, err)
 	defer ln.Close()
-	env := map[string]string{"NOTIFY_SOCKET": socket, "WATCHDOG_USEC": "30000000"}
-	get := func(name string) string { return env[name] }
-	s := SupervisorFromEnv(get)
+
+	t.Setenv("NOTIFY_SOCKET", socket)
+	t.Setenv("WATCHDOG_USEC", "30000000")
+	t.Setenv("WATCHDOG_PID", "")
+	s := SupervisorFromEnv()
 	require.Equal(t, watchdog, s.Watchdog)
 	require.NoError(t, s.Notify("READY=1"))
 	text := make([]byte, 100)
@@ -154,9 +156,9 @@ func TestSupervisorFromEnv(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "READY=1", string(text[:n]))
 
-	env["WATCHDOG_PID"] = strconv.Itoa(1 << 30)
-	require.Zero(t, SupervisorFromEnv(get).Watchdog, "it is for another process")
-	delete(env, "NOTIFY_SOCKET")
-	require.Nil(t, SupervisorFromEnv(get).Notify)
+	t.Setenv("WATCHDOG_PID", strconv.Itoa(1<<30))
+	require.Zero(t, SupervisorFromEnv().Watchdog, "it is for another process")
+	t.Setenv("NOTIFY_SOCKET", "")
+	require.Nil(t, SupervisorFromEnv().Notify)
 	require.NoError(t, Supervisor{}.Run(t.Context(), Network{}, "", "/readyz", zerolog.Nop()))
 }

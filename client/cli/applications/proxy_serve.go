@@ -12,11 +12,12 @@ import (
 	"syscall"
 	"time"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/sys/version"
 	"understudy.example/pkg/transport/clusterclient"
@@ -44,7 +45,7 @@ func (c *ProxyCommand) runServe(ctx context.Context, s framework.Session) error 
 	restoreLogs := daemon.RedirectLogs(log)
 	defer restoreLogs()
 
-	inherited, err := proxy.InheritedSockets(s.Env, os.Getpid())
+	inherited, err := proxy.InheritedSockets()
 	if err != nil {
 		return err
 	}
@@ -88,7 +89,7 @@ func (c *ProxyCommand) runServe(ctx context.Context, s framework.Session) error 
 		Log:            log,
 		ShutdownDelay:  c.shutdownDelay,
 		SkipDelay:      secondSignal,
-		Supervisor:     daemon.SupervisorFromEnv(s.Env),
+		Supervisor:     daemon.SupervisorFromEnv(),
 		StrictReads:    c.strictReads,
 		IsLocal:        clusterclient.IsLocal,
 		SharedMemory:   invalidation.SystemV{},
@@ -128,7 +129,7 @@ func describeProxy(sockets *proxy.Sockets, home string) string {
 			continue
 		}
 		if s.IsUnix() {
-			line("HTTP", "curl --unix-socket "+flags.ShellQuote(s.Address)+" http://localhost/v1/kv")
+			line("HTTP", "curl --unix-socket "+shellescape.Quote(s.Address)+" http://localhost/v1/kv")
 			line("etcd", "unix://"+s.Address)
 			line("Redis", "unix://"+s.Address)
 		} else {

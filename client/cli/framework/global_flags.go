@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/spf13/pflag"
 
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/secure"
 )
@@ -152,7 +152,7 @@ func (g *GlobalFlags) chooseLoginFile(env func(string) string) error {
 
 	g.SecretFile, g.User, g.passwordFile, g.caFile = "", "", "", ""
 	g.advice = "is the cluster running? If its addresses have changed, update the login file on a cluster machine " +
-		"with understudy user refresh-login " + flags.ShellQuote(g.LoginFile)
+		"with understudy user refresh-login " + shellescape.Quote(g.LoginFile)
 	if g.MonitorFlag != "" {
 		g.advice = "check --monitor, or omit it to use the addresses in " + g.LoginFile
 	}

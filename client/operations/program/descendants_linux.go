@@ -1,14 +1,13 @@
 package program
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -19,7 +18,7 @@ const killInterval = 20 * time.Millisecond
 // becomeSubreaper makes this process adopt its orphaned descendants. It fails if /proc cannot be used to find them.
 func becomeSubreaper() error {
 	// If /proc belongs to another PID namespace, its PIDs would refer to the wrong processes here.
-	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
+	if self, err := procfs.Self(); err != nil || self.PID != os.Getpid() {
 		return errors.New("cannot track the command's processes: mount /proc for this PID namespace")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
@@ -31,31 +30,19 @@ func becomeSubreaper() error {
 // signalDescendants sends a signal to all descendants of this process, parents first.
 func signalDescendants(s syscall.Signal) {
 	children := map[int][]int{}
-	entries, _ := os.ReadDir("/proc") // on error, still signal the processes that were listed
-	for _, e := range entries {
-		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			parent := parentPID(pid)
-			children[parent] = append(children[parent], pid)
+	processes, _ := procfs.AllProcs() // becomeSubreaper has checked /proc.
+	for _, process := range processes {
+		if stat, err := process.Stat(); err == nil { // Otherwise it has exited.
+			children[stat.PPID] = append(children[stat.PPID], stat.PID)
 		}
 	}
+
 	queue := children[os.Getpid()]
 	for len(queue) > 0 {
 		pid := queue[0]
 		_ = syscall.Kill(pid, s) // the process may already have exited
 		queue = append(queue[1:], children[pid]...)
 	}
-}
-
-// parentPID returns the parent PID of a process, or 0 if it has exited.
-func parentPID(pid int) int {
-	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	// The line is "PID (NAME) STATE PARENT ...", and NAME may contain spaces and parentheses.
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 2 {
-		return 0
-	}
-	parent, _ := strconv.Atoi(string(fields[1]))
-	return parent
 }
 
 // reapChildren calls onExit for each exited child and reports whether any children remain. It does not block.

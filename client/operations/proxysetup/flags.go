@@ -3,9 +3,10 @@ package proxysetup
 import (
 	"cmp"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/kballard/go-shellquote"
 
 	"understudy.example/client/operations/host"
 )
@@ -26,16 +27,9 @@ func withProxyFlags(env host.EnvFile, flags map[string]string) host.EnvFile {
 	return env
 }
 
-var quotedWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|\S)+`)
-
-// splitArgs splits PROXY_FLAGS into arguments, and removes the quotes that an operator may have written.
-func splitArgs(text string) []string {
-	unquote := strings.NewReplacer(`"`, "", "'", "")
-	args := quotedWord.FindAllString(text, -1)
-	for i, arg := range args {
-		args[i] = unquote.Replace(arg)
-	}
-	return args
+// splitArgs splits PROXY_FLAGS into arguments. systemd has unescaped the file's quotes by the time it does that.
+func splitArgs(text string) ([]string, error) {
+	return shellquote.Split(strings.ReplaceAll(text, `\"`, `"`))
 }
 
 // cutFlag returns a flag's value, or "" if it is absent, and the remaining words. The proxy takes no operands, so any word

@@ -152,7 +152,11 @@ func (p *session) plan(ctx context.Context) error {
 
 	// The check cannot see flags in an operator's drop-in, so it must not block a rotated login, which needs no restart.
 	if p.env != text || p.addresses != nil || p.hasNewMap() {
-		if err := p.CheckFlags(splitArgs(p.env.Get(keyProxyFlags)), wanted); err != nil {
+		args, err := splitArgs(p.env.Get(keyProxyFlags))
+		if err != nil {
+			return fmt.Errorf("nothing was installed, because %s in proxy.env is invalid: %w", keyProxyFlags, err)
+		}
+		if err := p.CheckFlags(args, wanted); err != nil {
 			return fmt.Errorf("nothing was installed, because the proxy would not start: %w", err)
 		}
 	}

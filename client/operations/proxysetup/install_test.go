@@ -217,6 +217,17 @@ func TestInstallProxy_ChecksFlagsFirst(t *testing.T) {
 	require.Equal(t, env, h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
 }
 
+func TestSplitArgs_RemovesQuotes(t *testing.T) {
+	for _, text := range []string{`-f "/ada's file"`, `-f \"/ada's file\"`, `-f  /ada"'"'s file'`} {
+		args, err := splitArgs(text)
+		require.NoError(t, err, text)
+		require.Equal(t, []string{"-f", "/ada's file"}, args, text)
+	}
+
+	_, err := splitArgs(`-f "/file`)
+	require.Error(t, err)
+}
+
 func TestInstallProxy_ChecksFlagsOnlyForRestart(t *testing.T) {
 	const url = "redis://:" + sharedPassword + "@127.0.0.1:20001"
 	h := newProxyHost(t)

@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"fmt"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -86,10 +87,10 @@ func proxyCommands(p wire.ProxyActivity) []webui.Suggestion {
 func redisCLI(p wire.ProxyActivity) string {
 	a := p.Access
 	if name := cmp.Or(p.Name, a.Service); name != "" {
-		return "sudo understudy redis cli " + flags.ShellQuote(name) + " --"
+		return "sudo understudy redis cli " + shellescape.Quote(name) + " --"
 	}
 	if a.Socket != "" {
-		return "redis-cli -s " + flags.ShellQuote(a.Socket)
+		return "redis-cli -s " + shellescape.Quote(a.Socket)
 	}
 	if p.Traffic == nil || p.Traffic.Port == 0 {
 		return ""

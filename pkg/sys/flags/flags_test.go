@@ -134,12 +134,9 @@ func TestParse_PrintsVersion(t *testing.T) {
 	require.Equal(t, version.Text()+"\n", string(text))
 }
 
-func TestDistance(t *testing.T) {
-	for _, tt := range []struct {
-		a, b string
-		want int
-	}{{"", "", 0}, {"abc", "", 3}, {"", "abc", 3}, {"kitten", "sitting", 3}, {"same", "same", 0}} {
-		require.Equal(t, tt.want, distance(tt.a, tt.b), "%s %s", tt.a, tt.b)
+func TestClosest_CountsSwapAsOneEdit(t *testing.T) {
+	for name, want := range map[string]string{"gte": "get", "ge": "get", "stauts": "status", "teg": "", "": ""} {
+		require.Equal(t, want, Closest(name, "get", "status"), name)
 	}
 }
 

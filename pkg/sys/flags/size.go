@@ -28,6 +28,8 @@ var sizeWithUnit = regexp.MustCompile(`^(\w+|\d+\.\d+) ?([KMGTkmgt])[Ii]?[Bb]?$`
 
 // ParseSize returns the bytes in a size such as 256MiB or "1.5 GiB", rounded up to a whole byte. As in Docker, every unit
 // is binary and may be in either case, so 256m and 256MB also mean 256 MiB.
+//
+// Docker's go-units would reject Kubernetes' 4Gi, read 1.5 as one byte, and return a negative size on overflow.
 func ParseSize(text string) (int64, error) {
 	number, shift := text, 0
 	if match := sizeWithUnit.FindStringSubmatch(text); match != nil {

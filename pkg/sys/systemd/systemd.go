@@ -45,6 +45,9 @@ var unitDirs = []string{
 
 // DropInList returns the values that the drop-ins of a template's instance give to a list such as ListenStream. An empty
 // assignment discards the earlier ones. It fails if the caller may not read a drop-in, which could replace any value.
+//
+// The parser of go-systemd disagrees with systemd: a comment that ends with a backslash hides the next line, and one
+// malformed line hides the rest of the file.
 func (r Root) DropInList(unit, key string) (values []string, err error) {
 	files, err := r.dropIns(unit)
 	if err != nil {

@@ -10,13 +10,13 @@ import (
 	"os"
 	"strconv"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/internal/uiproxy"
-	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/webui"
 )
 
@@ -100,5 +100,5 @@ func tunnelCommand(s framework.Session, address string) string {
 	if user := cmp.Or(s.Env("SUDO_USER"), s.Env("USER")); user != "" {
 		destination = user + "@" + destination
 	}
-	return fmt.Sprintf("ssh -N -o ExitOnForwardFailure=yes -L %[1]s:%[1]s %s", address, flags.ShellQuote(destination))
+	return fmt.Sprintf("ssh -N -o ExitOnForwardFailure=yes -L %[1]s:%[1]s %s", address, shellescape.Quote(destination))
 }
