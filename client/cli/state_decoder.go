@@ -2,11 +2,10 @@ package cli
 
 import (
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
-
-	"encoding/json/jsontext"
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/kv"

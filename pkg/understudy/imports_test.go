@@ -29,6 +29,7 @@ func TestLibrary_LinksFewModules(t *testing.T) {
 		"github.com/mattn/go-isatty",
 		"github.com/rs/zerolog",
 		"golang.org/x/sys",
+		"golang.org/x/text", // for login files with a byte order mark
 	}
 	require.NotEmpty(t, out)
 	require.Subset(t, allowed, strings.Fields(string(out)))

@@ -11,12 +11,11 @@ import (
 	"time"
 
 	"golang.org/x/term"
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/setup"
+	"understudy.example/pkg/sys/textfile"
 )
 
 // optionalTokenTimeout is how long a machine that has already joined waits for a token on standard input. Provisioning
@@ -63,8 +62,7 @@ func (m *machineFlags) readTokenText(ctx context.Context, p framework.Process, i
 	var text string
 	read := func() error {
 		// A token may be wrapped, and its writer may keep the input open, so the first valid token ends the input.
-		decoded := transform.NewReader(in, unicode.BOMOverride(transform.Nop)) // for files from Notepad and PowerShell
-		lines := bufio.NewScanner(io.LimitReader(decoded, setup.MaxTokenBytes))
+		lines := bufio.NewScanner(io.LimitReader(textfile.NewReader(in), setup.MaxTokenBytes))
 		for !isToken(text) && lines.Scan() {
 			text += strings.TrimSpace(lines.Text())
 		}

@@ -3,11 +3,10 @@ package keyfile
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"regexp"
-
-	"encoding/json/jsontext"
 
 	"understudy.example/pkg/kv"
 )

@@ -4,10 +4,9 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"strconv"
-
-	"encoding/json/jsontext"
 
 	"understudy.example/pkg/kv"
 )

@@ -1,15 +1,17 @@
 // Package textfile decodes the files that people write or copy by hand, such as settings, keys and imports.
 //
-// The package may import only the standard library, because the Go library links it.
+// The package may import no other package of this module.
 package textfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"unicode/utf16"
-	"unicode/utf8"
+	"io"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // The errors that [Decode] wraps.
@@ -24,36 +26,22 @@ var (
 // An error names the first invalid line, and never quotes it. The text is complete even then, so that a running service
 // need not fail because of an accent in a comment.
 func Decode(data []byte) (text []byte, err error) {
-	switch {
-	case bytes.HasPrefix(data, []byte("\xff\xfe")):
-		text = decodeUTF16(data[2:], binary.LittleEndian)
-	case bytes.HasPrefix(data, []byte("\xfe\xff")):
-		text = decodeUTF16(data[2:], binary.BigEndian)
-	default:
-		text = bytes.TrimPrefix(data, []byte("\ufeff"))
-	}
+	text, _, _ = transform.Bytes(newDecoder(), data) // Neither decoder can fail.
 
-	number := 0
-	for line := range bytes.Lines(text) {
-		number++
-		if !utf8.Valid(line) {
-			return text, fmt.Errorf("line %d: %w", number, ErrNotUTF8)
-		}
+	if valid, _, err := transform.Bytes(encoding.UTF8Validator, text); err != nil {
+		return text, errorAfter(valid, ErrNotUTF8)
 	}
 	if valid, _, found := bytes.Cut(text, []byte{0}); found {
-		return text, fmt.Errorf("line %d: %w", 1+bytes.Count(valid, []byte("\n")), ErrNUL)
+		return text, errorAfter(valid, ErrNUL)
 	}
 	return text, nil
 }
 
-// decodeUTF16 converts data to UTF-8. An unpaired surrogate or a trailing byte becomes U+FFFD.
-func decodeUTF16(data []byte, order binary.ByteOrder) []byte {
-	units := make([]uint16, 0, len(data)/2+1)
-	for ; len(data) >= 2; data = data[2:] {
-		units = append(units, order.Uint16(data))
-	}
-	if len(data) > 0 {
-		units = append(units, utf8.RuneError)
-	}
-	return []byte(string(utf16.Decode(units)))
+// NewReader is like [Decode] for input that need not end. It validates nothing.
+func NewReader(r io.Reader) io.Reader { return transform.NewReader(r, newDecoder()) }
+
+func newDecoder() transform.Transformer { return unicode.BOMOverride(transform.Nop) }
+
+func errorAfter(valid []byte, cause error) error {
+	return fmt.Errorf("line %d: %w", 1+bytes.Count(valid, []byte("\n")), cause)
 }
