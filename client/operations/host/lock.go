@@ -3,7 +3,6 @@ package host
 import (
 	"errors"
 
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/disk"
 )
 
@@ -13,17 +12,14 @@ const lockFile = "/run/understudy-setup.lock"
 // Unless it fails, the caller must call [Changes.Close].
 func (c *Changes) Lock(unit string) error {
 	if !c.Machine.IsRoot() {
-		return problem.Errorf(problem.Forbidden,
-			"only root can set up a machine: rerun the command with sudo")
+		return Reject("only root can set up a machine: rerun the command with sudo")
 	}
 	if HasSystemd(c.Machine) && !HasUnit(c.Machine, unit) {
-		return problem.Errorf(problem.Forbidden,
-			"this machine has no unit %s: install the package first, with apt install ./understudy_*.deb", unit)
+		return Reject("this machine has no unit %s: install the package first, with apt install ./understudy_*.deb", unit)
 	}
 	lock, err := disk.OS().Lock("", c.Path(lockFile))
 	if errors.Is(err, disk.ErrLocked) {
-		return problem.Errorf(problem.Forbidden,
-			"another init, join, leave or proxy command is running on this machine: wait for it to finish")
+		return Reject("another init, join, leave or proxy command is running on this machine: wait for it to finish")
 	}
 	if err != nil {
 		return err

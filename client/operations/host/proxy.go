@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
@@ -97,8 +96,7 @@ func (p Proxy) Addresses(ctx context.Context) (addresses []string, err error) {
 		}
 	}
 	if len(addresses) == 0 {
-		return nil, problem.Errorf(problem.Forbidden,
-			"%[1]s has no address: check it with systemctl cat %[1]s", p.Instance.Socket())
+		return nil, Reject("%[1]s has no address: check it with systemctl cat %[1]s", p.Instance.Socket())
 	}
 	return addresses, nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/proxyunit"
@@ -73,7 +74,7 @@ func (p *session) planAccess(ctx context.Context) error {
 	// take its machine for a clone. The other node keeps its user.
 	isOwnerOfLogin := func(n wire.NodeStatus) bool { return p.Login.User == proxyunit.User(p.Name, n.Name) }
 	if p.Login.User != p.machineUser() && slices.ContainsFunc(status.Nodes, isOwnerOfLogin) {
-		p.printf("replacing the login of %s, which belongs to another machine", p.Login.User)
+		p.Printf("replacing the login of %s, which belongs to another machine", p.Login.User)
 		return p.planUser(status, users.Users)
 	}
 
@@ -148,7 +149,7 @@ func (p *session) planUser(status wire.Cluster, users []wire.UserStatus) error {
 	p.access.addUser = true
 
 	if p.installed != nil && p.installed.User != name && !isSameCluster(p.installed, p.Login) {
-		return reject("%s has the login of another cluster: choose another name, or delete %s to replace it",
+		return host.Reject("%s has the login of another cluster: choose another name, or delete %s to replace it",
 			p.instance.Service(), p.instance.ConfigFile("login"))
 	}
 
@@ -157,14 +158,14 @@ func (p *session) planUser(status wire.Cluster, users []wire.UserStatus) error {
 		return u.Name == p.installed.User && u.Name != name && !slices.ContainsFunc(u.Grants, canWrite)
 	}
 	if p.installed != nil && slices.ContainsFunc(users, isReadOnly) {
-		return reject("%s has the login of the read-only user %s, and this command would give it write access: "+
+		return host.Reject("%s has the login of the read-only user %s, and this command would give it write access: "+
 			"run understudy proxy --install --login FILE with that user's current login file", p.instance.Service(), p.installed.User)
 	}
 
 	// A proxy that was installed with a login file keeps its map, so this machine would get different keys.
 	isOldUser := func(u wire.UserStatus) bool { return u.Name == p.Name }
 	if p.installed == nil && p.access.createMap && p.flag("map") == "" && slices.ContainsFunc(users, isOldUser) {
-		return reject("user %[1]s exists, so this application may already keep its keys in another map: "+
+		return host.Reject("user %[1]s exists, so this application may already keep its keys in another map: "+
 			"name that map with --map, or add --map %[1]s to create an empty one", p.Name)
 	}
 
@@ -173,7 +174,7 @@ func (p *session) planUser(status wire.Cluster, users []wire.UserStatus) error {
 		return nil
 	}
 	if grants := users[i].Grants; len(grants) != 1 || grants[0].NamedGrant != p.userRequest().Grant() {
-		return reject("user %[1]s exists with other grants than write on map %[2]s: choose another name for the application, "+
+		return host.Reject("user %[1]s exists with other grants than write on map %[2]s: choose another name for the application, "+
 			"or run understudy user remove %[1]s", name, p.mapName())
 	}
 
@@ -206,7 +207,7 @@ func (p *session) createAccess(ctx context.Context) error {
 		if _, err := admin.Send[wire.UserResponse](ctx, client, http.MethodDelete, path, nil); err != nil {
 			return err
 		}
-		p.printf("revoked the access of the previous installation under this machine's name")
+		p.Printf("revoked the access of the previous installation under this machine's name")
 	}
 
 	user := wire.NewUser{UserRequest: p.userRequest()}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"net"
 	"os"
 	"slices"
 	"strconv"
@@ -13,6 +12,7 @@ import (
 	"syscall"
 
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/transport/addrlist"
 )
 
 // The range of derived ports lies below those of Redis Sentinel, Kubernetes' node ports and outgoing connections.
@@ -68,9 +68,9 @@ func (p *session) checkSockets(ctx context.Context, wanted, held []string) error
 			_ = ln.Close()
 		case errors.Is(err, syscall.EADDRNOTAVAIL) && i == 0 && len(held) > 0:
 			// The running proxy would be unreachable until awaitReady gives up on this address.
-			return reject("%s is not an address of this host: correct it, or put --listen localhost:PORT first", address)
+			return host.Reject("%s is not an address of this host: correct it, or put --listen localhost:PORT first", address)
 		case errors.Is(err, syscall.EADDRINUSE) && !sharesPort(address, held...):
-			return reject("%s is in use by another proxy or program: stop it, "+
+			return host.Reject("%s is in use by another proxy or program: stop it, "+
 				"or add --listen localhost:PORT on all of the application's hosts", address)
 		}
 	}
@@ -87,8 +87,8 @@ func (p *session) checkHealthAddress(ctx context.Context, old string, held []str
 	// This command runs as root, so listening would not reveal a privileged port.
 	text, _ := os.ReadFile(p.changes.Path("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
 	lowest, _ := strconv.Atoi(strings.TrimSpace(string(text))) // 0 if unknown
-	if port, _ := strconv.Atoi(addrPort(address)); port != 0 && port < lowest {
-		return reject("the service is unprivileged: give --health-listen a port of at least %d", lowest)
+	if port, _ := strconv.Atoi(addrlist.Port(address)); port != 0 && port < lowest {
+		return host.Reject("the service is unprivileged: give --health-listen a port of at least %d", lowest)
 	}
 
 	ln, err := p.machine.Listen(ctx, address)
@@ -98,14 +98,9 @@ func (p *session) checkHealthAddress(ctx context.Context, old string, held []str
 	if errors.Is(err, syscall.EADDRINUSE) && (sharesPort(address, old) || sharesPort(address, held...)) {
 		return nil
 	}
-	return reject("%v: choose another address with --health-listen", err)
+	return host.Reject("%v: choose another address with --health-listen", err)
 }
 
 func sharesPort(address string, others ...string) bool {
-	return slices.ContainsFunc(others, func(other string) bool { return addrPort(other) == addrPort(address) })
-}
-
-func addrPort(address string) string {
-	_, port, _ := net.SplitHostPort(address)
-	return port
+	return slices.ContainsFunc(others, func(other string) bool { return addrlist.Port(other) == addrlist.Port(address) })
 }

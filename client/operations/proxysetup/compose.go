@@ -35,7 +35,7 @@ func (p *session) planCompose(ctx context.Context) error {
 		return nil
 	}
 	if _, stderr, err := p.Compose.Run(ctx, "", "compose", "version"); err != nil {
-		return reject("--compose needs Docker Compose 2.26 or later: install it, and check it with docker compose version\n%s",
+		return host.Reject("--compose needs Docker Compose 2.26 or later: install it, and check it with docker compose version\n%s",
 			cmp.Or(stderr, err.Error()))
 	}
 
@@ -63,7 +63,7 @@ func (p *session) planCompose(ctx context.Context) error {
 }
 
 func rejectProject(err error) error {
-	return reject("%v\nRun this command in the project's directory, "+
+	return host.Reject("%v\nRun this command in the project's directory, "+
 		"with COMPOSE_FILE and COMPOSE_ENV_FILES in place of any -f and --env-file", err)
 }
 
@@ -82,12 +82,12 @@ func (p *session) planFileList(ctx context.Context, list fileList, overrideText 
 		return rejectProject(err)
 	}
 	if project.warnings != "" {
-		p.printf("%s", project.warnings)
+		p.Printf("%s", project.warnings)
 	}
 
 	// Compose also searches the parent directories, but then ignores an override in this one.
 	if list.isDefault && !slices.ContainsFunc(composeFiles, p.projectHas) {
-		return reject("%s is a subdirectory of the project: run this command where its Compose file is", p.Compose.Dir)
+		return host.Reject("%s is a subdirectory of the project: run this command where its Compose file is", p.Compose.Dir)
 	}
 	if err := p.checkProject(project, overrideText+"\n"+text); err != nil {
 		return err
@@ -103,7 +103,7 @@ func (p *session) planFileList(ctx context.Context, list fileList, overrideText 
 // checkProject verifies that the service can safely become a relay. text has the files that may contain our documents.
 func (p *session) checkProject(project composeProject, text string) error {
 	if mode := project.Services[p.Compose.Service].NetworkMode; mode != "" && mode != "bridge" {
-		return reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
+		return host.Reject("service %s has network_mode %s, and on the host's network a relay would admit other hosts: "+
 			"omit --compose, and give the application REDIS_URL", p.Compose.Service, mode)
 	}
 
@@ -116,7 +116,7 @@ func (p *session) checkProject(project composeProject, text string) error {
 	}
 	for _, name := range users {
 		if name != p.Compose.Service {
-			return reject("service %s already uses this proxy, and would share its keys and password: "+
+			return host.Reject("service %s already uses this proxy, and would share its keys and password: "+
 				"give each Redis service its own name, as in --install %s-%s", name, p.instance, p.Compose.Service)
 		}
 	}
@@ -126,14 +126,14 @@ func (p *session) checkProject(project composeProject, text string) error {
 // warnOfChanges reports what the service's clients would notice.
 func (p *session) warnOfChanges(redis composeService) {
 	if p.Compose.NoPassword && redis.option("--requirepass") != "" {
-		p.printf("warning: the old Redis has --requirepass, but the relay will need no password: " +
+		p.Printf("warning: the old Redis has --requirepass, but the relay will need no password: " +
 			"to keep it, rerun with --compose-password-file FILE")
 	}
 	if port := redis.option("--port"); port != "" && port != "6379" {
-		p.printf("warning: the old Redis has a --port other than 6379: append --listen=:PORT to the override's command")
+		p.Printf("warning: the old Redis has a --port other than 6379: append --listen=:PORT to the override's command")
 	}
 	if dir := redis.relayDir(); dir != "" && dir != p.instance.RelayDir() {
-		p.printf("warning: service %s has been using the proxy %s, whose keys it will no longer see",
+		p.Printf("warning: service %s has been using the proxy %s, whose keys it will no longer see",
 			p.Compose.Service, filepath.Base(dir))
 	}
 }
@@ -143,7 +143,7 @@ func (c *ComposeOptions) keepsPassword() bool { return c.Password == "" && !c.No
 // checkRelaySocket verifies that the operator has decided on the socket's password, and that the relay could connect.
 func (p *session) checkRelaySocket(ctx context.Context) error {
 	if p.Compose.keepsPassword() && !host.Exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.RelayPasswordName)) {
-		return reject("--compose needs the password that the application sends to Redis: " +
+		return host.Reject("--compose needs the password that the application sends to Redis: " +
 			"add --compose-password-file FILE, or --compose-no-password if it sends none")
 	}
 
@@ -153,7 +153,7 @@ func (p *session) checkRelaySocket(ctx context.Context) error {
 		return err
 	}
 	if !slices.Contains([]string{"", "root", "0"}, group) {
-		return reject("%[1]s has SocketGroup=%[2]s, which would keep the relay out: "+
+		return host.Reject("%[1]s has SocketGroup=%[2]s, which would keep the relay out: "+
 			"find that line with systemctl cat %[1]s, remove it, and run systemctl daemon-reload", p.instance.Socket(), group)
 	}
 	return nil
@@ -190,21 +190,21 @@ func (p *session) writeRelayDocuments(ctx context.Context) error {
 
 		project, err := p.Compose.load(ctx, list.flags)
 		if err != nil {
-			return reject("the project does not load with the relay in %s. %v", list.last, err)
+			return host.Reject("the project does not load with the relay in %s. %v", list.last, err)
 		}
 		if !project.Services[p.Compose.Service].relaysTo(p.instance.RelayDir()) {
-			return reject("Compose skips or overrides the relay in %s, so the old Redis would keep running: "+
+			return host.Reject("Compose skips or overrides the relay in %s, so the old Redis would keep running: "+
 				"remove any settings of service %s below the BEGIN line, or set COMPOSE_FILE to the project's files",
 				list.last, p.Compose.Service)
 		}
 	}
 
 	for _, list := range p.relayless {
-		p.printf("the relay is in %s. Wherever you use -f or COMPOSE_FILE, list that file last", list.last)
+		p.Printf("the relay is in %s. Wherever you use -f or COMPOSE_FILE, list that file last", list.last)
 	}
-	p.printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
+	p.Printf("the project's own backup of Redis will keep succeeding, but with the old data. " +
 		"Keep the cluster's backups instead, as in /usr/share/understudy/docs/backup-restore.md")
-	p.printf("to keep the old Redis' data, copy it now, as in /usr/share/understudy/docs/replace-redis.md#docker-compose. " +
+	p.Printf("to keep the old Redis' data, copy it now, as in /usr/share/understudy/docs/replace-redis.md#docker-compose. " +
 		"Then start the project with your usual command and flags")
 	return nil
 }

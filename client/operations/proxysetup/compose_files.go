@@ -65,7 +65,7 @@ func (p *session) findFileLists(ctx context.Context, defaults [][]string) (lists
 		if len(listed) > 0 {
 			return lists, nil
 		}
-		return nil, reject("the container of service %s was started with %s, which does not exist: "+
+		return nil, host.Reject("the container of service %s was started with %s, which does not exist: "+
 			"set COMPOSE_FILE to the files with which you will start the project", p.Compose.Service, file)
 	}
 	return append(lists, fileList{flags: flags, last: started[len(started)-1]}), nil
@@ -112,7 +112,7 @@ func (p *session) startedFiles(ctx context.Context, defaults [][]string, hasList
 	case ok || hasList:
 		return nil, nil
 	}
-	return nil, reject("the projects %v were started in this directory, and may not read its override: "+
+	return nil, host.Reject("the projects %v were started in this directory, and may not read its override: "+
 		"set COMPOSE_PROJECT_NAME and COMPOSE_FILE to the -p and -f of the project that should use the proxy", names)
 }
 
@@ -121,7 +121,7 @@ func (p *session) filesByProject(ctx context.Context) map[string][]string {
 	stdout, stderr, err := p.Compose.Run(ctx, "", "ps", "--all", "--format", containerFormat,
 		"--filter", "label=com.docker.compose.service="+p.Compose.Service, "--filter", "label=com.docker.compose.oneoff=False")
 	if err != nil { // A machine that is still being prepared needs no Docker engine.
-		p.printf("cannot ask Docker how the project was started, so only COMPOSE_FILE counts: %s", cmp.Or(stderr, err.Error()))
+		p.Printf("cannot ask Docker how the project was started, so only COMPOSE_FILE counts: %s", cmp.Or(stderr, err.Error()))
 		return nil
 	}
 

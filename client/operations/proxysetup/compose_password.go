@@ -64,7 +64,7 @@ func (p *session) writeRelayPasswords(ctx context.Context, passwords relayPasswo
 		earlier.WriteString(password + "\n")
 	}
 	if _, err := proxy.ParseEarlierRelayPasswords(earlier.String()); err != nil {
-		return reject("%v: revoke them first with understudy proxy --rotate %s --finish", err, p.displayName())
+		return host.Reject("%v: revoke them first with understudy proxy --rotate %s --finish", err, p.displayName())
 	}
 
 	hasFile := host.Exists(p.machine.Root(), p.instance.ConfigFile(proxyunit.EarlierRelayPasswordsName))
@@ -97,11 +97,11 @@ func (p *session) createEarlierRelayPasswords() error {
 // describeRelayPasswords warns of a weak password, and says how to complete a rotation.
 func (p *session) describeRelayPasswords(passwords relayPasswords) {
 	if n := len(passwords.latest()); n > 0 && n < proxy.MinPasswordBytes {
-		p.printf("warning: the Compose password is shorter than %d characters, and failed logins are not throttled, "+
+		p.Printf("warning: the Compose password is shorter than %d characters, and failed logins are not throttled, "+
 			"so a container on the project's network could guess it", proxy.MinPasswordBytes)
 	}
 	if len(passwords.earlier()) > 0 {
-		p.printf("the earlier Compose password stays valid too. Once all of the project's containers have the latest, "+
+		p.Printf("the earlier Compose password stays valid too. Once all of the project's containers have the latest, "+
 			"run understudy proxy --rotate %s --finish", p.displayName())
 	}
 }
@@ -128,7 +128,7 @@ func (p *session) installRelayPassword(ctx context.Context) (needsRestart bool, 
 	case slices.Contains(old.earlier(), given):
 		// Configuration management may repeat the original command during a rotation. If that made the old password the
 		// latest, --finish would revoke the one that the project now sends.
-		p.printf("a rotation is replacing the given Compose password, so the newer one stays the latest")
+		p.Printf("a rotation is replacing the given Compose password, so the newer one stays the latest")
 	case given != "":
 		passwords = old.with(given)
 	}
@@ -143,14 +143,14 @@ func (p *session) installRelayPassword(ctx context.Context) (needsRestart bool, 
 // addRelayPassword makes password the latest of the running proxy's Compose passwords.
 func (p *session) addRelayPassword(ctx context.Context, password string) error {
 	if !p.hasRelay() {
-		return reject("proxy %s has no Compose project: omit --compose-password-file", p.Name)
+		return host.Reject("proxy %s has no Compose project: omit --compose-password-file", p.Name)
 	}
 	old, err := p.readRelayPasswords()
 	if err != nil {
 		return err
 	}
 	if len(old) == 0 {
-		return reject("the Compose project needs no password, so the proxy accepts any. Give the project its password first, "+
+		return host.Reject("the Compose project needs no password, so the proxy accepts any. Give the project its password first, "+
 			"and then run understudy proxy --install %s --compose SERVICE --compose-password-file FILE", p.Name)
 	}
 
@@ -169,7 +169,7 @@ func (p *session) addRelayPassword(ctx context.Context, password string) error {
 		return err
 	}
 
-	p.printf("proxy %s accepts this Compose password", p.Name)
+	p.Printf("proxy %s accepts this Compose password", p.Name)
 	p.describeRelayPasswords(passwords)
 	return nil
 }
@@ -189,6 +189,6 @@ func (p *session) revokeEarlierRelayPasswords(ctx context.Context) error {
 			return err
 		}
 	}
-	p.printf("revoked the earlier Compose password")
+	p.Printf("revoked the earlier Compose password")
 	return nil
 }

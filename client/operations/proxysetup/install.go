@@ -59,7 +59,7 @@ type Options struct {
 // the map, and a rerun replaces the user.
 func Install(ctx context.Context, m host.Machine, o Options, out io.Writer) (redisURL string, err error) {
 	if !host.HasSystemd(m) {
-		return "", reject("systemd is not running on this machine: have your supervisor run this command without --install")
+		return "", host.Reject("systemd is not running on this machine: have your supervisor run this command without --install")
 	}
 	p, err := lockMachine(m, o, out)
 	if err != nil {
@@ -117,7 +117,7 @@ func (p *session) saveURL(redisURL string) error {
 	if _, err := p.update(p.instance.ConfigFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
 		return err
 	}
-	p.printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.instance.ConfigFile("redis.env"))
+	p.Printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.instance.ConfigFile("redis.env"))
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -27,7 +28,8 @@ func findProxy(m host.Machine, name string) (proxyunit.Instance, error) {
 	for _, instance := range installed {
 		names = append(names, host.Proxy{Machine: m, Instance: instance}.Name())
 	}
-	return "", reject("this machine has no proxy %s. Installed proxies: %s", name, cmp.Or(strings.Join(names, ", "), "none"))
+	return "", host.Reject("this machine has no proxy %s. Installed proxies: %s",
+		name, cmp.Or(strings.Join(names, ", "), "none"))
 }
 
 // openProxy locks the machine in order to change an installed proxy. The caller must call close.
@@ -67,14 +69,14 @@ func URL(m host.Machine, name string) (string, error) {
 	redisURL := host.EnvFile(text).Get("REDIS_URL")
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return "", reject("only root can read the password of proxy %s: rerun the command with sudo", name)
+		return "", host.Reject("only root can read the password of proxy %s: rerun the command with sudo", name)
 	case err == nil && redisURL == "":
-		return "", reject("proxy %[1]s has no saved URL: run understudy proxy --install %[1]s", name)
+		return "", host.Reject("proxy %[1]s has no saved URL: run understudy proxy --install %[1]s", name)
 	}
 
 	// With --expose-as, the saved address may resolve only in containers, or lead to another machine.
 	address := proxyunit.Installed(systemd.Root(m.Root()))[instance].Address
-	if credentials, _, ok := strings.Cut(redisURL, "@"); ok && addrPort(address) != "" {
+	if credentials, _, ok := strings.Cut(redisURL, "@"); ok && addrlist.Port(address) != "" {
 		redisURL = credentials + "@" + address
 	}
 	return redisURL, err

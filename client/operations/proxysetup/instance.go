@@ -28,7 +28,7 @@ func (p *session) chooseInstance() error {
 			p.installed = login
 			return nil
 		case name == p.instance:
-			conflict = reject("%s has the login of another user or cluster: add a user with another name, "+
+			conflict = host.Reject("%s has the login of another user or cluster: add a user with another name, "+
 				"or delete %s to replace it", p.instance.Service(), p.instance.ConfigFile("login"))
 		}
 	}
@@ -47,7 +47,7 @@ func (p *session) chooseNamedInstance() error {
 			return nil
 		case name == p.instance && !errors.Is(err, fs.ErrNotExist):
 			// Only that file records which map the application uses.
-			return reject("%v: repair the file, or delete it to connect the proxy to map %s", err, p.Name)
+			return host.Reject("%v: repair the file, or delete it to connect the proxy to map %s", err, p.Name)
 		}
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/addrlist"
 )
 
 // finishAdvice is a format that takes the proxy's name.
@@ -51,7 +52,7 @@ func (p *session) planPassword(address string) error {
 		return nil
 	}
 	if !p.usesPassword(address) {
-		return reject("this service's URL has no password, because of --no-password or a Unix socket: omit --local-password-file")
+		return host.Reject("this service's URL has no password, because of --no-password or a Unix socket: omit --local-password-file")
 	}
 
 	// Configuration management may repeat the original command during a rotation. If that made the old password the latest,
@@ -61,7 +62,7 @@ func (p *session) planPassword(address string) error {
 		return err
 	}
 	if passwords := strings.Fields(text); len(passwords) > 1 && slices.Contains(passwords[:len(passwords)-1], p.Password) {
-		p.printf("a rotation is replacing the given password, so the URL keeps the newer one")
+		p.Printf("a rotation is replacing the given password, so the URL keeps the newer one")
 		p.Password = passwords[len(passwords)-1]
 		p.Login = new(*p.Login)
 		p.Login.Proxy.Password = p.Password
@@ -101,7 +102,7 @@ func (p *session) addPassword(ctx context.Context, address string) error {
 		if err := p.changes.WriteFile(p.passwordFile(), text, 0o600); err != nil {
 			return err
 		}
-		p.printf("added the password, and the previous one stays valid. "+finishAdvice, p.displayName())
+		p.Printf("added the password, and the previous one stays valid. "+finishAdvice, p.displayName())
 	}
 	return p.awaitPassword(ctx, address, p.Password, true)
 }
@@ -122,7 +123,7 @@ func (p *session) awaitPassword(ctx context.Context, address, password string, w
 		}
 
 		if wake.Sleep(ctx, proxy.ReloadInterval/2) != nil {
-			return unavailable("the proxy has not reloaded its passwords: see journalctl -u %s", p.instance.Service())
+			return host.Unavailable("the proxy has not reloaded its passwords: see journalctl -u %s", p.instance.Service())
 		}
 	}
 }
@@ -137,8 +138,8 @@ func (p *session) redisURL(address string) (string, error) {
 	if p.Name != "" {
 		shared.Port = DerivedPort(p.Name)
 	}
-	if port := addrPort(address); len(p.Listen) == 0 && shared.Port != 0 && port != strconv.Itoa(int(shared.Port)) {
-		p.printf("this service keeps its port %s: to use that of a new service, add --listen localhost:%d", port, shared.Port)
+	if port := addrlist.Port(address); len(p.Listen) == 0 && shared.Port != 0 && port != strconv.Itoa(int(shared.Port)) {
+		p.Printf("this service keeps its port %s: to use that of a new service, add --listen localhost:%d", port, shared.Port)
 	}
 	if p.hasNoPassword() {
 		return "redis://" + cmp.Or(p.flag("expose-as"), address), nil
@@ -166,13 +167,13 @@ func (p *session) redisURL(address string) (string, error) {
 	switch {
 	case p.Name != "":
 		if p.Password == "" && p.installed == nil {
-			p.printf("each machine's URL has its own password: for the same URL everywhere, add --local-password-file FILE")
+			p.Printf("each machine's URL has its own password: for the same URL everywhere, add --local-password-file FILE")
 		}
 	case shared.Password == "":
-		p.printf("the login file has no local password, so each host has its own URL: " +
+		p.Printf("the login file has no local password, so each host has its own URL: " +
 			"add one on a cluster machine with understudy user refresh-login FILE")
 	case shared.Password != password:
-		p.printf("this service keeps the local password in %s: to use the login file's, add it there", file)
+		p.Printf("this service keeps the local password in %s: to use the login file's, add it there", file)
 	}
 	return p.urlWithPassword(address, password), nil
 }

@@ -36,13 +36,13 @@ func Remove(ctx context.Context, m host.Machine, name string, out io.Writer) err
 		return fmt.Errorf("proxy %s was not removed, because revoking its user failed: %w", name, err)
 	}
 	if p.hasRelay() {
-		p.printf("a Compose project may still have the relay in its override, and the relay's container may still run: " +
+		p.Printf("a Compose project may still have the relay in its override, and the relay's container may still run: " +
 			"if so, remove both as in /usr/share/understudy/docs/replace-redis.md#go-back-to-redis-in-compose")
 	}
 
 	// That job discards its errors, so the operator would learn of them only from a false alarm.
 	if job, _ := host.ReadOptional(m.Root(), deadManSwitch); strings.Contains(job, p.instance.ConfigFile("redis.env")) {
-		p.printf("warning: the dead man's switch in %s checks this proxy, and will raise an alarm: "+
+		p.Printf("warning: the dead man's switch in %s checks this proxy, and will raise an alarm: "+
 			"name another proxy there, or delete the file and its check", deadManSwitch)
 	}
 
@@ -54,9 +54,9 @@ func Remove(ctx context.Context, m host.Machine, name string, out io.Writer) err
 	}
 
 	// Only the deleted files recorded which map that is.
-	p.printf("removed proxy %s. Its data stays in map %s", name, p.mapName())
+	p.Printf("removed proxy %s. Its data stays in map %s", name, p.mapName())
 	if p.mapName() != p.Name {
-		p.printf("to find that data again, install the proxy with --map %s", p.mapName())
+		p.Printf("to find that data again, install the proxy with --map %s", p.mapName())
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func (p *session) revokeUser(ctx context.Context) error {
 		p.Login.User = p.machineUser()
 	}
 	keep := func() error {
-		p.printf("kept user %[1]s, because another machine may use it. "+
+		p.Printf("kept user %[1]s, because another machine may use it. "+
 			"If none does, run understudy user remove %[1]s on a cluster machine", p.Login.User)
 		return nil
 	}
@@ -95,7 +95,7 @@ func (p *session) revokeUser(ctx context.Context) error {
 	if _, err := admin.Send[wire.UserResponse](ctx, client, http.MethodDelete, path, nil); err != nil {
 		return err
 	}
-	p.printf("revoked user %s", p.Login.User)
+	p.Printf("revoked user %s", p.Login.User)
 	return nil
 }
 

@@ -49,7 +49,7 @@ func RotatePassword(
 			return err
 		}
 		if n.Compose == "" && p.hasRelayPassword() {
-			p.printf("the Compose project's password is unchanged: to change it too, rerun with --compose-password-file FILE")
+			p.Printf("the Compose project's password is unchanged: to change it too, rerun with --compose-password-file FILE")
 		}
 		return nil
 	})
@@ -85,7 +85,7 @@ func changeProxy(ctx context.Context, m host.Machine, name string, out io.Writer
 	return err
 }
 
-var errNoLocalPassword = reject("this proxy has no local password, because of --no-password or a Unix socket")
+var errNoLocalPassword = host.Reject("this proxy has no local password, because of --no-password or a Unix socket")
 
 func (p *session) newRotation(ctx context.Context) (rotation, error) {
 	addresses, err := p.service().Addresses(ctx)
@@ -101,7 +101,7 @@ func (p *session) newRotation(ctx context.Context) (rotation, error) {
 		return rotation{}, err
 	}
 	if p.installed == nil || text == "" {
-		return rotation{}, reject("proxy %s lacks its login or its local password: install it again", p.Name)
+		return rotation{}, host.Reject("proxy %s lacks its login or its local password: install it again", p.Name)
 	}
 	passwords, err := proxy.ParsePasswords(p.passwordFile(), text)
 	return rotation{session: p, address: addresses[0], passwords: passwords}, err
@@ -113,15 +113,15 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 	isPending := len(r.passwords) > 1
 	switch {
 	case isPending && supplied != "" && supplied != r.latest():
-		return "", reject("a rotation to another password is in progress: omit --local-password-file to print its URL, "+
+		return "", host.Reject("a rotation to another password is in progress: omit --local-password-file to print its URL, "+
 			"and complete it with understudy proxy --rotate %s --finish", r.Name)
 	case isPending:
 		r.Password = r.latest()
-		r.printf("a rotation is in progress, so no password was added. "+finishAdvice+
+		r.Printf("a rotation is in progress, so no password was added. "+finishAdvice+
 			". To replace this password too, then rotate again", r.Name)
 	case supplied == r.latest():
 		r.Password = supplied
-		r.printf("the proxy already has only this password")
+		r.Printf("the proxy already has only this password")
 	default:
 		r.Password = cmp.Or(supplied, rand.Text())
 	}
@@ -143,10 +143,10 @@ func (r rotation) begin(ctx context.Context, supplied string) (redisURL string, 
 
 	switch {
 	case r.installed.User != r.machineUser():
-		r.printf("warning: installing the login file again would bring its password back. " +
+		r.Printf("warning: installing the login file again would bring its password back. " +
 			"To change it for all hosts, run understudy proxy --rotate --login FILE")
 	case supplied == "" && !isPending:
-		r.printf("only this machine has the new password. If you need the same URL everywhere, " +
+		r.Printf("only this machine has the new password. If you need the same URL everywhere, " +
 			"pass that password to the other machines with --local-password-file FILE")
 	}
 	return redisURL, nil
@@ -159,7 +159,7 @@ func (r rotation) finish(ctx context.Context) error {
 		return err
 	}
 	if len(r.passwords) > 1 && !strings.Contains(saved, r.urlWithPassword(r.address, r.latest())) {
-		return reject("%s lacks the latest password, so the application would lose its access: "+
+		return host.Reject("%s lacks the latest password, so the application would lose its access: "+
 			"run understudy proxy --rotate %s first", r.instance.ConfigFile("redis.env"), r.Name)
 	}
 
@@ -175,7 +175,7 @@ func (r rotation) finish(ctx context.Context) error {
 		return err
 	}
 
-	r.printf("proxy %s now has only the latest password. Open connections stay logged in: "+
+	r.Printf("proxy %s now has only the latest password. Open connections stay logged in: "+
 		"after a leak, run systemctl restart %s", r.Name, r.instance.Service())
 	return nil
 }
@@ -184,7 +184,7 @@ func (r rotation) finish(ctx context.Context) error {
 // password means a random one.
 func RotateLoginFile(name string, login secure.LoginFile, info fs.FileInfo, password string) error {
 	if login.Proxy.Password == "" {
-		return reject("%s has no local password: add one on a cluster machine with understudy user refresh-login FILE", name)
+		return host.Reject("%s has no local password: add one on a cluster machine with understudy user refresh-login FILE", name)
 	}
 	login.Proxy.Password = cmp.Or(password, rand.Text())
 

@@ -2,13 +2,11 @@ package proxysetup
 
 import (
 	"cmp"
-	"fmt"
 	"io"
 	"strings"
 
 	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/setup"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/secure"
@@ -17,6 +15,7 @@ import (
 // session holds the state of [Install], or of a command that changes an installed proxy.
 type session struct {
 	Options
+	host.Printer
 	machine host.Machine
 	changes host.Changes
 	member  setup.Membership
@@ -33,7 +32,7 @@ type session struct {
 
 // lockMachine begins a command. The caller must call close.
 func lockMachine(m host.Machine, o Options, out io.Writer) (*session, error) {
-	p := &session{Options: o, machine: m, changes: host.Changes{Machine: m, Out: out}}
+	p := &session{Options: o, Out: out, machine: m, changes: host.Changes{Machine: m, Out: out}}
 	err := p.changes.Lock(host.ProxyTemplate)
 	if err != nil {
 		return nil, err
@@ -65,19 +64,4 @@ func (p *session) flag(name string) string {
 // mapName returns the map that the proxy will serve.
 func (p *session) mapName() string {
 	return cmp.Or(p.flag("map"), p.Login.Map, protocol.DefaultMapName)
-}
-
-// printf prints a line for the operator. It ignores errors, because a closed output must not interrupt the command.
-func (p *session) printf(format string, args ...any) {
-	fmt.Fprintf(p.changes.Out, format+"\n", args...)
-}
-
-// reject returns the error for a failed check, which makes the CLI exit with the code for a rejected request.
-func reject(format string, args ...any) error {
-	return problem.Errorf(problem.Forbidden, format, args...)
-}
-
-// unavailable returns the error for an unresponsive server.
-func unavailable(format string, args ...any) error {
-	return problem.Errorf(problem.NoLeader, format, args...)
 }

@@ -140,7 +140,7 @@ func (p *session) awaitReady(ctx context.Context) (string, error) {
 		}
 
 		if wake.Sleep(ctx, 100*time.Millisecond) != nil {
-			return "", unavailable("%v: see journalctl -u %s", err, p.instance.Service())
+			return "", host.Unavailable("%v: see journalctl -u %s", err, p.instance.Service())
 		}
 	}
 }

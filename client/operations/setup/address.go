@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/transport/addrlist"
 )
 
 // preferStable returns the most stable address in ip's subnet. Other subnets are ignored, because their static
@@ -22,15 +23,15 @@ func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Ad
 
 // warnIfUnstable prints a warning if the listen address is dynamically assigned.
 func (s *session) warnIfUnstable(listen string) {
-	if ip, _ := netip.ParseAddr(addrHost(listen)); s.machine.Lifetimes()[ip] != host.Static {
-		s.printf("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
+	if ip, _ := netip.ParseAddr(addrlist.Host(listen)); s.machine.Lifetimes()[ip] != host.Static {
+		s.Printf("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
 			"or rerun the command with --listen and a static address", ip)
 	}
 }
 
 // isUnassigned reports whether listen's IP address is no longer assigned to the machine.
 func isUnassigned(listen string, networks []netip.Prefix) bool {
-	ip, _ := netip.ParseAddr(addrHost(listen))
+	ip, _ := netip.ParseAddr(addrlist.Host(listen))
 	return ip.IsGlobalUnicast() && !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr() == ip })
 }
 
@@ -40,7 +41,7 @@ func chooseAdvertise(option string, current settings, listen string) string {
 	if option == "" {
 		return current.get(keyAdvertise)
 	}
-	if address := withDefaultPort(option, addrPort(listen)); address != listen {
+	if address := withDefaultPort(option, addrlist.Port(listen)); address != listen {
 		return address
 	}
 	return ""

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/sys/textfile"
 	"understudy.example/pkg/transport/wire"
 )
@@ -99,12 +100,12 @@ func (s *session) probeBucket(ctx context.Context, b Bucket) error {
 	output, err := s.machine.Run(ctx, monitorBinary, "-test-bucket", b.URL, "-bucket-key-file", file)
 	switch {
 	case err == nil:
-		s.printf("the bucket passed the test from this machine: %s", b.URL)
+		s.Printf("the bucket passed the test from this machine: %s", b.URL)
 		return nil
 	case ctx.Err() != nil || output == "":
 		return fmt.Errorf("test the bucket: %w", cmp.Or(ctx.Err(), err))
 	}
-	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(output, monitorBinary+": "), file, "the key file"))
+	return host.Reject("%s", strings.ReplaceAll(strings.TrimPrefix(output, monitorBinary+": "), file, "the key file"))
 }
 
 // installBucket writes the bucket's access key and URL, and adds the key file to the monitor's current settings. It

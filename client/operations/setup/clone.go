@@ -33,7 +33,7 @@ func (s *session) isLocalMonitor(ctx context.Context, m wire.MonitorStatus) bool
 		return false
 	}
 	if s.isRegisteredElsewhere(local, m.Address) {
-		s.printf("monitor %s stays in the cluster, because %s belongs to another machine", m.Name, m.Address)
+		s.Printf("monitor %s stays in the cluster, because %s belongs to another machine", m.Name, m.Address)
 		return false
 	}
 	return m.Address == local.address() || s.query(ctx, localAddress(local.listen())).hasLeader()

@@ -20,7 +20,7 @@ func (s *session) retireProxies(ctx context.Context, o Options, archive string) 
 			return err
 		}
 		if !mayStop {
-			s.printf("keeping proxy %s. Before it restarts, give it a login of its own, "+
+			s.Printf("keeping proxy %s. Before it restarts, give it a login of its own, "+
 				"as in /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster", p.Name())
 			continue
 		}
@@ -37,7 +37,7 @@ func (s *session) retireProxies(ctx context.Context, o Options, archive string) 
 		if err := os.Rename(login, login+"."+archive); host.IgnoreMissing(err) != nil {
 			return err
 		}
-		s.printf("stopped and disabled proxy %s and archived its login, because it served the original's data", name)
+		s.Printf("stopped and disabled proxy %s and archived its login, because it served the original's data", name)
 	}
 	return nil
 }
@@ -50,7 +50,7 @@ func mayRetire(ctx context.Context, p host.Proxy, o Options) (bool, error) {
 	case !p.IsRunning(ctx) || !p.Probe(ctx).HasClients:
 		return true, nil
 	case o.MayStopProxy == nil:
-		return false, reject("proxy %s has clients, but this machine's node runs on another machine. Nothing was changed. "+
+		return false, host.Reject("proxy %s has clients, but this machine's node runs on another machine. Nothing was changed. "+
 			"On a clone, add --proxies stop. If the node has moved and the application stays here, add --proxies keep", p.Name())
 	}
 	return o.MayStopProxy(p.Name())
@@ -68,9 +68,9 @@ func (s *session) restartFailingProxies(ctx context.Context) {
 		}
 
 		if err := s.changes.Systemctl(ctx, "restart", instance.Service()); err != nil {
-			s.printf("warning: %v", err)
+			s.Printf("warning: %v", err)
 		} else {
-			s.printf("restarted %s, because it could not read its map", instance.Service())
+			s.Printf("restarted %s, because it could not read its map", instance.Service())
 		}
 	}
 }

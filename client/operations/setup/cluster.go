@@ -16,6 +16,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
@@ -175,18 +176,18 @@ func bestStatus(responses []response) wire.Cluster {
 func (r response) userError(server string) error {
 	switch {
 	case r.err == nil:
-		return unavailable("%s at %s is running but not ready: %s",
+		return host.Unavailable("%s at %s is running but not ready: %s",
 			server, r.address, cmp.Or(r.status.NotJoinedReason, wire.NoClusterState))
 	case r.isSecretMismatch():
-		return reject("the token does not match %s at %s, which has a different secret or none, or is another service: "+
+		return host.Reject("the token does not match %s at %s, which has a different secret or none, or is another service: "+
 			"get the current token with understudy cluster token on any cluster machine", server, r.address)
 	case errors.Is(r.err, errHandshakeTimeout):
-		return unavailable("%s at %s is not responding (%v): the network may drop large packets, as a VPN or tunnel with "+
+		return host.Unavailable("%s at %s is not responding (%v): the network may drop large packets, as a VPN or tunnel with "+
 			"a wrong MTU does. Lower the MTU on both machines, for example to 1280, or check whether the process hangs",
 			server, r.address, r.err)
 	case errors.Is(r.err, syscall.ECONNREFUSED):
-		return unavailable("%s at %s refused the connection: start it if it is not running, "+
-			"or open TCP port %s in its machine's firewall", server, r.address, addrPort(r.address))
+		return host.Unavailable("%s at %s refused the connection: start it if it is not running, "+
+			"or open TCP port %s in its machine's firewall", server, r.address, addrlist.Port(r.address))
 	}
 	cause := r.err
 	if op, ok := errors.AsType[*net.OpError](cause); ok {
@@ -195,8 +196,8 @@ func (r response) userError(server string) error {
 	if errors.Is(cause, context.DeadlineExceeded) {
 		cause = fmt.Errorf("no response within %s", queryTimeout)
 	}
-	return unavailable("this machine cannot reach %s at %s (%v): check that its machine is up, that the address is "+
-		"on a shared network, and that the firewalls allow TCP port %s", server, r.address, cause, addrPort(r.address))
+	return host.Unavailable("this machine cannot reach %s at %s (%v): check that its machine is up, that the address is "+
+		"on a shared network, and that the firewalls allow TCP port %s", server, r.address, cause, addrlist.Port(r.address))
 }
 
 // hasHadPrimary reports whether the registry has ever assigned a primary, after which it can no longer be rebuilt from

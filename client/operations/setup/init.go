@@ -63,7 +63,7 @@ func (i *initSession) create(ctx context.Context) error {
 	}
 	i.warnIfUnstable(i.planned.listen())
 	if i.state.hasOrphanedRegistry() {
-		i.printf("warning: reviving the earlier cluster in %s instead of creating a new one. %s",
+		i.Printf("warning: reviving the earlier cluster in %s instead of creating a new one. %s",
 			dataDir(kindMonitor), startAfreshAdvice)
 	}
 
@@ -96,7 +96,7 @@ func (i *initSession) plan(ctx context.Context) (err error) {
 	}
 
 	if i.options.Memory != 0 && (!i.hasBucket() || i.isReplacement()) {
-		return reject("--memory applies to a node, and this command sets up only a monitor: pass it to understudy join")
+		return host.Reject("--memory applies to a node, and this command sets up only a monitor: pass it to understudy join")
 	}
 
 	monitorOpts, err := i.monitorOptions()
@@ -129,7 +129,7 @@ func (i *initSession) chooseSecret() ([]string, error) {
 	case i.state.secret != nil:
 		return i.state.secret, nil
 	case i.state.hasRegistry && i.state.configuredSecretFile() != "":
-		return nil, reject("%s is missing: copy it from a node. %s", i.state.secretFile, leaveAdvice)
+		return nil, host.Reject("%s is missing: copy it from a node. %s", i.state.secretFile, leaveAdvice)
 	default:
 		return []string{secure.GenerateSecret()}, nil
 	}
@@ -146,7 +146,7 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 	isCurrent := !changed && i.state.hasRegistry && i.localMonitor.err == nil
 	if !host.HasSystemd(i.machine) && !isCurrent {
 		i.printStartCommand(kindMonitor)
-		i.printf("daily backups require systemd: create a directory, and schedule understudy backup save DIRECTORY --keep 7")
+		i.Printf("daily backups require systemd: create a directory, and schedule understudy backup save DIRECTORY --keep 7")
 		return status, nil
 	}
 	if host.HasSystemd(i.machine) {
@@ -159,11 +159,11 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 		status, err = i.status(ctx, []string{i.localAddress()})
 		// A monitor that has moved announces its new address shortly after starting.
 		if err == nil && slices.Contains(monitorAddresses(status), i.planned.address()) {
-			i.printf("the monitor is running at %s", i.planned.address())
+			i.Printf("the monitor is running at %s", i.planned.address())
 			return status, i.preventBootstrap()
 		}
 		if time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
-			return status, cmp.Or(ctx.Err(), err, unavailable("the monitors do not list %s", i.planned.address()))
+			return status, cmp.Or(ctx.Err(), err, host.Unavailable("the monitors do not list %s", i.planned.address()))
 		}
 	}
 }
@@ -223,7 +223,7 @@ func (i *initSession) printJoinHelp(status wire.Cluster) {
 		advice = "Failover requires a second machine. Run understudy join there as root." + limitMemory
 	}
 
-	i.printf("\nThe %s. understudy cluster token prints it again.\n%s\nPaste this token at the prompt:\n%s",
+	i.Printf("\nThe %s. understudy cluster token prints it again.\n%s\nPaste this token at the prompt:\n%s",
 		token.Warning(), advice, token.withAddressesFrom(status).Text())
 }
 

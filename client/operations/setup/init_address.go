@@ -4,6 +4,9 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+
+	"understudy.example/client/operations/host"
+	"understudy.example/pkg/transport/addrlist"
 )
 
 // defaultRouteProbe is an address reserved for documentation, so it is reached through the default route.
@@ -24,12 +27,12 @@ func (i *initSession) planAddress(ctx context.Context, monitorOpts Options) erro
 		port = secondPort // Clients use the node's port.
 	}
 	if oldPort := inheritedPort(monitorOpts, i.token.Monitors); oldPort != "" {
-		port = firstFreePort(oldPort, addrPort(i.state.node.get(keyListen)))
+		port = firstFreePort(oldPort, addrlist.Port(i.state.node.get(keyListen)))
 	}
 	for _, oldAddress := range i.token.Monitors {
-		if slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr().String() == addrHost(oldAddress) }) {
-			host = func() (string, error) { return addrHost(oldAddress), nil }
-			port = addrPort(oldAddress)
+		if slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr().String() == addrlist.Host(oldAddress) }) {
+			host = func() (string, error) { return addrlist.Host(oldAddress), nil }
+			port = addrlist.Port(oldAddress)
 		}
 	}
 
@@ -67,7 +70,7 @@ func (i *initSession) defaultHost(ctx context.Context, networks []netip.Prefix) 
 		return n.Addr() == host || n.Addr().Is4() != host.Is4()
 	})
 	if err == nil && len(others) > 0 {
-		i.printf("this machine has several addresses; the monitor will use %s. If the nodes can reach it only at one of [%s], "+
+		i.Printf("this machine has several addresses; the monitor will use %s. If the nodes can reach it only at one of [%s], "+
 			"rerun the command with --listen IP", host, describeNetworks(others))
 	}
 	return host.String(), err
@@ -85,10 +88,10 @@ func (i *initSession) planMove(ctx context.Context, networks []netip.Prefix) err
 	}
 
 	oldAddress := i.state.monitor.address()
-	ip, _ := netip.ParseAddr(addrHost(oldAddress)) // A host name is treated as another machine.
+	ip, _ := netip.ParseAddr(addrlist.Host(oldAddress)) // A host name is treated as another machine.
 	if !ip.IsLoopback() && !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr() == ip }) {
 		if resp := i.query(ctx, oldAddress); resp.err == nil && resp.status.SourceNode == "" {
-			return reject("the monitor is still running at %s, so this machine may be a clone of it. "+
+			return host.Reject("the monitor is still running at %s, so this machine may be a clone of it. "+
 				"To move the monitor here, stop it there permanently, then rerun this command", oldAddress)
 		}
 	}

@@ -20,7 +20,7 @@ func (i *initSession) replaceMonitor(ctx context.Context) error {
 		return i.changes.Undo(ctx, err)
 	}
 	if status.Cluster == "" {
-		i.printf("then rerun this command to rebuild the registry")
+		i.Printf("then rerun this command to rebuild the registry")
 		return nil
 	}
 
@@ -32,7 +32,7 @@ func (i *initSession) replaceMonitor(ctx context.Context) error {
 	}
 
 	// The status cannot warn of this, because there is no other monitor to compare with.
-	i.printf("alerts are not restored: if the old monitor had a hook, add its lines to /etc/understudy/monitor.env, " +
+	i.Printf("alerts are not restored: if the old monitor had a hook, add its lines to /etc/understudy/monitor.env, " +
 		"and run systemctl restart understudy-monitor")
 
 	// Keep the new monitor after any other error. The operator also needs it to force a rejected rebuild.
@@ -105,13 +105,13 @@ func (i *initSession) rebuildRegistry(ctx context.Context, status wire.Cluster) 
 		return status, err
 	}
 	if i.isAtNewAddress() && len(responses) == 0 {
-		i.printf("none of the token's nodes responded, so the first join on a node will rebuild the registry")
+		i.Printf("none of the token's nodes responded, so the first join on a node will rebuild the registry")
 		return status, nil
 	}
 
 	err = i.rebuild(ctx, i.localAddress(), responses.isolatedNodes(), i.lostCluster.lostSettings())
 	if err == nil && i.hasBucket() {
-		i.printf("the old monitor could still use the bucket: keep it off until its data directory has been emptied, " +
+		i.Printf("the old monitor could still use the bucket: keep it off until its data directory has been emptied, " +
 			"and delete the old object PREFIX/vote-ID: " + lostMachineAdvice)
 	}
 
@@ -120,7 +120,7 @@ func (i *initSession) rebuildRegistry(ctx context.Context, status wire.Cluster) 
 	}
 	for _, n := range status.Nodes {
 		if warning := clockSkewWarning(n); warning != "" {
-			i.printf("%s", warning)
+			i.Printf("%s", warning)
 		}
 	}
 	return status, err

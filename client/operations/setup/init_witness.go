@@ -61,7 +61,7 @@ func (i *initSession) preventBootstrap() error {
 // also rolls back the monitor, unless the node has to be kept.
 func (i *initSession) addNode(ctx context.Context, status wire.Cluster) error {
 	if status.Cluster == "" {
-		i.printf("then rerun this command to set up the node")
+		i.Printf("then rerun this command to set up the node")
 		return nil
 	}
 

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -51,7 +52,7 @@ func Join(ctx context.Context, m host.Machine, o Options, token Token, out io.Wr
 
 	// The status is healthy without the backups' settings, so nothing else would remind the operator.
 	if j.plan.isReplacement && !j.plan.asyncStandby {
-		s.printf("a new machine also needs its proxies, alerts and backups: see /usr/share/understudy/docs/disaster-recovery.md#replace-a-machine")
+		s.Printf("a new machine also needs its proxies, alerts and backups: see /usr/share/understudy/docs/disaster-recovery.md#replace-a-machine")
 	}
 	return nil
 }
@@ -73,7 +74,7 @@ func (j *joinSession) run(ctx context.Context) error {
 	if !host.HasSystemd(m) && restart {
 		s.printStartCommand(kindNode)
 		if j.monitor.name != "" {
-			s.printf("then rerun this command to set up the node's monitor")
+			s.Printf("then rerun this command to set up the node's monitor")
 		}
 		return nil
 	}
@@ -148,7 +149,7 @@ func (j *joinSession) check(ctx context.Context) error {
 		return err
 	}
 	if j.monitor.name != "" {
-		return unavailable("monitor membership changed concurrently; this machine was not modified: rerun this command")
+		return host.Unavailable("monitor membership changed concurrently; this machine was not modified: rerun this command")
 	}
 	return nil
 }
@@ -236,7 +237,7 @@ func (j *joinSession) checkNotClone(ctx context.Context) error {
 	node := nodeByName(j.facts.status, j.plan.name)
 	if node.Name != "" && isUnassigned(j.state.node.listen(), j.facts.networks) &&
 		j.respondsAt(ctx, node.Address, j.state.identity.UUID) {
-		return reject("%s is still running at %s, so this machine is a clone of it. To move the node here, stop it there "+
+		return host.Reject("%s is still running at %s, so this machine is a clone of it. To move the node here, stop it there "+
 			"permanently. To add a new node, move the contents of %s away and use --name", node.Name, node.Address, dataDir(kindNode))
 	}
 	return nil
@@ -255,7 +256,7 @@ func (j *joinSession) checkAddress(ctx context.Context) error {
 		return j.checkInbound(ctx, j.plan.listen, j.plan.address)
 	}
 	if j.plan.address != j.state.node.address() && j.readiness(ctx, j.plan.address).Name != j.plan.name {
-		return reject("%s does not respond at %s: correct --advertise. If only other machines can reach that address, "+
+		return host.Reject("%s does not respond at %s: correct --advertise. If only other machines can reach that address, "+
 			"run systemctl stop understudy-node and rerun this command", j.plan.name, j.plan.address)
 	}
 	return nil
@@ -322,9 +323,9 @@ func (j *joinSession) checkInbound(ctx context.Context, listen, address string) 
 	case problem.CodeOf(err) != problem.BadRequest:
 		return fmt.Errorf("ask the monitor to connect to this machine: %w", err)
 	}
-	return reject("the monitor at %s cannot reach this machine at %s: open TCP port %s in this machine's firewall, "+
+	return host.Reject("the monitor at %s cannot reach this machine at %s: open TCP port %s in this machine's firewall, "+
 		"or specify a reachable address with --listen, or with --advertise behind NAT. This machine has [%s]",
-		j.leader(), address, addrPort(address), describeNetworks(j.facts.networks))
+		j.leader(), address, addrlist.Port(address), describeNetworks(j.facts.networks))
 }
 
 // awaitReplaceDelay waits until the node being replaced has been unresponsive for long enough, then replans.
@@ -347,7 +348,7 @@ func (j *joinSession) awaitReplaceDelay(ctx context.Context) error {
 			break
 		}
 		if !printed {
-			j.printf("waiting %s until the old %s has been unresponsive for a minute", remaining.Round(time.Second), j.plan.name)
+			j.Printf("waiting %s until the old %s has been unresponsive for a minute", remaining.Round(time.Second), j.plan.name)
 		}
 		if err := wake.Sleep(ctx, min(remaining, time.Second)); err != nil {
 			return fmt.Errorf("nothing was changed: wait for the old %s to time out: %w", j.plan.name, err)
@@ -356,7 +357,7 @@ func (j *joinSession) awaitReplaceDelay(ctx context.Context) error {
 	// A node partitioned from the monitor and the other nodes may still be serving clients.
 	old := nodeByName(j.facts.status, j.plan.name)
 	if j.respondsAt(ctx, old.Address, old.UUID) {
-		return reject("the monitor cannot reach %s at %s, but this machine can, so it was not replaced: "+
+		return host.Reject("the monitor cannot reach %s at %s, but this machine can, so it was not replaced: "+
 			"repair its network, or stop it", old.Name, old.Address)
 	}
 	return j.buildPlans()
@@ -403,25 +404,25 @@ func (j *joinSession) awaitReady(ctx context.Context) error {
 		switch elapsed := time.Since(stageStart); {
 		case last.stage == ready, last.stage == blocked && elapsed >= settleDelay:
 			if warning := clockSkewWarning(nodeByName(status, j.plan.name)); warning != "" {
-				j.printf("%s", warning)
+				j.Printf("%s", warning)
 			}
 			j.printCapacity(ctx, status)
-			j.printf("%s", last.text)
+			j.Printf("%s", last.text)
 			return nil
 		case last.stage == faulty && elapsed >= settleDelay, last.stage == unregistered && elapsed >= registerTimeout:
-			return j.rollBack(ctx, reject("%s", last.text), true)
+			return j.rollBack(ctx, host.Reject("%s", last.text), true)
 		case last.stage == rejected && elapsed >= rejectDelay, last.stage == unconfirmed && elapsed >= settleDelay,
 			last.stage == moving && elapsed >= moveTimeout:
 			if j.state.identity.Cluster == "" {
-				return j.rollBack(ctx, reject("%s", last.text), true)
+				return j.rollBack(ctx, host.Reject("%s", last.text), true)
 			}
-			return reject("%s", last.text)
+			return host.Reject("%s", last.text)
 		case (last.stage == syncing || last.stage == moving) && elapsed >= settleDelay/2 && printed != last.stage:
-			j.printf("waiting: %s", last.text)
+			j.Printf("waiting: %s", last.text)
 			printed = last.stage
 		}
 		if err := wake.Sleep(ctx, pollInterval); err != nil {
-			return j.rollBack(ctx, unavailable("stopped waiting (%v): %s", err, last.text), false)
+			return j.rollBack(ctx, host.Unavailable("stopped waiting (%v): %s", err, last.text), false)
 		}
 	}
 }

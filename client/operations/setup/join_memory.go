@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/wire"
@@ -16,7 +17,7 @@ import (
 // write. It accepts any size if the machine's is unknown.
 func checkMachineMemory(root string, memory int64) error {
 	if total := machineMemory(root); total > 0 && memory > total {
-		return reject("--memory %s exceeds this machine's %s: leave some for the system and your application",
+		return host.Reject("--memory %s exceeds this machine's %s: leave some for the system and your application",
 			protocol.FormatSize(memory), protocol.FormatSize(total))
 	}
 	return nil
@@ -32,7 +33,7 @@ func checkDataFits(node wire.NodeStatus, memory int64) error {
 	}
 
 	if data, limit := current.Used-current.Cached, quota.BudgetsFor(memory).Maps; data > limit {
-		return reject("--memory %s allows %s of data, but %s holds %s: choose a larger size, or delete keys first",
+		return host.Reject("--memory %s allows %s of data, but %s holds %s: choose a larger size, or delete keys first",
 			protocol.FormatSize(memory), protocol.FormatSize(limit), node.Name, protocol.FormatSize(data))
 	}
 	return nil
@@ -63,11 +64,11 @@ func (j *joinSession) printCapacity(ctx context.Context, status wire.Cluster) {
 	if err := j.get(ctx, localAddress(j.plan.listen), wire.PathProbe, &hb); err != nil || hb.Memory.Total == 0 {
 		return
 	}
-	j.printf("%s", describeCapacity(j.plan.name, hb.Memory.MemoryLimits))
+	j.Printf("%s", describeCapacity(j.plan.name, hb.Memory.MemoryLimits))
 
 	isDetected := j.plan.memory == 0 && j.state.node.get(keyMemory) == ""
 	if hint := memoryHint(status, j.plan.name, hb.Memory.Total); isDetected && hint != "" {
-		j.printf("%s", hint)
+		j.Printf("%s", hint)
 	}
 }
 

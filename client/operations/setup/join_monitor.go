@@ -63,7 +63,7 @@ func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 			break
 		}
 		if !printed {
-			j.printf("waiting %s until monitor %s has been unresponsive for a minute; this machine will then replace it",
+			j.Printf("waiting %s until monitor %s has been unresponsive for a minute; this machine will then replace it",
 				remaining.Round(time.Second), j.monitor.lost.Name)
 		}
 		if err := wake.Sleep(ctx, min(remaining, time.Second)); err != nil {
@@ -83,20 +83,20 @@ func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 func (j *joinSession) addMonitor(ctx context.Context) error {
 	if j.monitor.name == "" {
 		if j.monitor.warning != "" {
-			j.printf("%s", j.monitor.warning)
+			j.Printf("%s", j.monitor.warning)
 		}
 		return nil
 	}
 	// Track these changes separately from the node's, because the cluster may depend on the node but not on the
 	// monitor.
-	c := &changes{host.Changes{Machine: j.machine, Out: j.out, UndoMessage: "rolled back the changes for the monitor"}}
+	c := &changes{host.Changes{Machine: j.machine, Out: j.Out, UndoMessage: "rolled back the changes for the monitor"}}
 	restart, err := j.writeMonitor(c)
 	if err != nil {
 		return j.rollBackMonitor(ctx, c, err)
 	}
 	if restart && !host.HasSystemd(j.machine) {
 		j.printStartCommand(kindMonitor)
-		j.printf("then rerun this command to add the monitor and the bucket")
+		j.Printf("then rerun this command to add the monitor and the bucket")
 		return nil
 	}
 
@@ -135,7 +135,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 		return fmt.Errorf("add monitor %s: %w", p.name, err)
 	}
 	if !p.isMember {
-		j.printf("added monitor %s at %s", p.name, p.address)
+		j.Printf("added monitor %s at %s", p.name, p.address)
 	}
 	witness, _ := j.facts.status.Witness()
 	if err := j.addVoter(ctx, cmp.Or(witness.Name, witnessName), p.bucket.URL); err != nil {
@@ -172,15 +172,16 @@ func (j *joinSession) awaitFailover(ctx context.Context) error {
 		if cause == nil && ctx.Err() == nil {
 			text, isPossible := describeFailover(peer)
 			if _, localPossible := describeFailover(local); (isPossible && localPossible) || time.Since(start) >= settleDelay {
-				j.printf("%s", text)
+				j.Printf("%s", text)
 				for _, f := range diagnose.Check(local, time.Now()).WithCode(diagnose.MonitorHookMissing) {
-					j.printf("warning: %s", f)
+					j.Printf("warning: %s", f)
 				}
 				return nil
 			}
 		}
 		if time.Since(start) >= startTimeout || wake.Sleep(ctx, pollInterval) != nil {
-			return j.keepMonitor(unavailable("no failover is possible yet: %s", cmp.Or(problem.Text(cause), "stopped waiting")))
+			reason := cmp.Or(problem.Text(cause), "stopped waiting")
+			return j.keepMonitor(host.Unavailable("no failover is possible yet: %s", reason))
 		}
 	}
 }

@@ -40,14 +40,14 @@ func Leave(ctx context.Context, m host.Machine, o Options, out io.Writer) error 
 	case archive != "":
 		return s.archive(ctx, archive)
 	case !hasData && !s.state.isNode() && !s.state.isMonitor() && s.state.secret == nil:
-		s.printf("this machine does not belong to a cluster")
+		s.Printf("this machine does not belong to a cluster")
 		return nil
 	case !host.HasSystemd(m):
-		return reject("leave requires systemd: run understudy node remove NAME or understudy monitor remove NAME, " +
+		return host.Reject("leave requires systemd: run understudy node remove NAME or understudy monitor remove NAME, " +
 			"then stop the process and move its data directory away")
 	case s.state.identity.UUID == "" && s.changes.IsActive(ctx, unitName(kindNode)):
 		// A drop-in has moved the data directory, so the checks that protect the last replica cannot run.
-		return reject("the node is running, but its data is not in %s: run understudy node remove NAME, "+
+		return host.Reject("the node is running, but its data is not in %s: run understudy node remove NAME, "+
 			"then stop the node and move its data directory away", dataDir(kindNode))
 	}
 
@@ -90,7 +90,7 @@ func (s *session) archive(ctx context.Context, name string) error {
 			return fmt.Errorf("move the data in %s: %w", dir, err)
 		}
 		if host.Exists(s.machine.Root(), dir+"/"+name) {
-			s.printf("the %s's data is now in %s/%s", kind, dir, name)
+			s.Printf("the %s's data is now in %s/%s", kind, dir, name)
 		}
 	}
 	for _, file := range []string{
@@ -101,12 +101,12 @@ func (s *session) archive(ctx context.Context, name string) error {
 			return err
 		}
 		if host.Exists(s.machine.Root(), file+"."+name) {
-			s.printf("%s is now %s.%s", file, file, name)
+			s.Printf("%s is now %s.%s", file, file, name)
 		}
 	}
 	if s.state.secretFile != defaultSecretFile {
-		s.printf("the secret is still in %s", s.state.secretFile)
+		s.Printf("the secret is still in %s", s.state.secretFile)
 	}
-	s.printf("this machine has left its cluster, and its units are stopped and disabled")
+	s.Printf("this machine has left its cluster, and its units are stopped and disabled")
 	return os.Remove(s.changes.Path(leavingFile))
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
@@ -49,12 +50,12 @@ func (s *session) deregister(ctx context.Context, o Options, archive string) err
 	case len(others) == 0 && len(status.Nodes)+len(status.Rejected) == 0:
 		return nil
 	case len(others) == 0:
-		return reject("this machine cannot leave, because %s is the cluster's only monitor: "+
+		return host.Reject("this machine cannot leave, because %s is the cluster's only monitor: "+
 			"add another one first, see /usr/share/understudy/docs/installation.md#multiple-monitors. %s", local.Name, abandonAdvice)
 	case reachable <= len(others)/2:
-		return reject("the monitors would have no quorum without %s: start the others first", local.Name)
+		return host.Reject("the monitors would have no quorum without %s: start the others first", local.Name)
 	case hasWitness && checkRedundancy(status) != nil && s.changes.IsActive(ctx, unitName(kindMonitor)):
-		return reject("the other monitor could not continue without %s: %v", local.Name, checkRedundancy(status))
+		return host.Reject("the other monitor could not continue without %s: %v", local.Name, checkRedundancy(status))
 	}
 	if err := s.removeNode(ctx, others, o.Force); err != nil {
 		return err
@@ -74,7 +75,7 @@ func (s *session) localClusterStatus(ctx context.Context) (wire.Cluster, error) 
 	reported := monitorAddresses(bestStatus(s.queryAll(ctx, monitors...)))
 	status, err := s.awaitLeader(ctx, uniqueAddresses(append(monitors, reported...)))
 	if id := s.state.identity.Cluster; err == nil && (status.Cluster == "" || (id != "" && id != status.Cluster)) {
-		err = unavailable("the settings in /etc/understudy list no monitor of the cluster that this machine's data is from")
+		err = host.Unavailable("the settings in /etc/understudy list no monitor of the cluster that this machine's data is from")
 	}
 	return status, err
 }
@@ -104,10 +105,10 @@ func (s *session) removeNode(ctx context.Context, monitors []string, force bool)
 			return nil
 		case s.isRegisteredElsewhere(s.state.node, local.Address):
 			if !isUp(local) {
-				return reject("%s is down, and registered at another address, %s. If this machine is a clone, start the "+
+				return host.Reject("%s is down, and registered at another address, %s. If this machine is a clone, start the "+
 					"original first. If it has moved, run understudy node remove %[1]s first", name, local.Address)
 			}
-			s.printf("%s stays in the cluster, because it runs on another machine, at %s", name, local.Address)
+			s.Printf("%s stays in the cluster, because it runs on another machine, at %s", name, local.Address)
 			return nil
 		case local.Removed && len(maps) == 0:
 			if err := s.stop(ctx, unitName(kindNode)); err != nil {
@@ -120,11 +121,11 @@ func (s *session) removeNode(ctx context.Context, monitors []string, force bool)
 				return err
 			}
 		case !printed && time.Since(start) > settleDelay:
-			s.printf("waiting until another node has replaced %s in %s", name, describeMaps(maps))
+			s.Printf("waiting until another node has replaced %s in %s", name, describeMaps(maps))
 			printed = true
 		}
 		if err := wake.Sleep(ctx, pollInterval); err != nil {
-			return unavailable("stopped waiting (%v): rerun this command before you turn the machine off", err)
+			return host.Unavailable("stopped waiting (%v): rerun this command before you turn the machine off", err)
 		}
 	}
 }
@@ -136,10 +137,10 @@ func (s *session) drainAndRemove(ctx context.Context, status wire.Cluster, name 
 		switch {
 		case !slices.Contains(m.InSync, name):
 		case len(m.InSync) == 1:
-			return reject("%s has the only in-sync replica of map %s: bring another node in sync first. %s",
+			return host.Reject("%s has the only in-sync replica of map %s: bring another node in sync first. %s",
 				name, m.Name, abandonAdvice)
 		case !force && len(m.InSync)+len(m.Spares) == 2 && len(m.Members) <= status.Settings.ReplicationFactor:
-			return reject("without %s, map %s would have no in-sync standby: join another node first, or add --force",
+			return host.Reject("without %s, map %s would have no in-sync standby: join another node first, or add --force",
 				name, m.Name)
 		}
 	}
@@ -158,7 +159,7 @@ func (s *session) drainAndRemove(ctx context.Context, status wire.Cluster, name 
 			return err
 		}
 		for _, mapName := range append([]string{m.Name}, changed.Moved...) {
-			s.printf("%s is now the primary of map %s", changed.To, mapName)
+			s.Printf("%s is now the primary of map %s", changed.To, mapName)
 			moved = append(moved, mapName)
 		}
 	}
@@ -181,7 +182,7 @@ func (s *session) removeLocalMonitor(ctx context.Context, name string, others []
 	for deadline := time.Now().Add(adminTimeout); ; {
 		_, err := admin.Send[wire.Monitors](ctx, c, http.MethodDelete, wire.PathMonitors+"/"+url.PathEscape(name), nil)
 		if err == nil || problem.CodeOf(err) == problem.NotFound {
-			s.printf("removed monitor %s; remaining monitors: %s", name, strings.Join(others, ", "))
+			s.Printf("removed monitor %s; remaining monitors: %s", name, strings.Join(others, ", "))
 			return nil
 		}
 		if time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {

@@ -23,7 +23,7 @@ func (bareMachine) Run(context.Context, string, ...string) (string, error) { ret
 
 func TestLeave_KeepsDataInsideItsDirectory(t *testing.T) {
 	m := bareMachine{root: t.TempDir()}
-	s := &session{machine: m, out: io.Discard, changes: changes{host.Changes{Machine: m}}}
+	s := &session{machine: m, Out: io.Discard, changes: changes{host.Changes{Machine: m}}}
 	require.NoError(t, s.changes.WriteFile("/etc/cron.d/other", "", 0o600))
 	require.NoError(t, s.changes.WriteFile(dataDir(kindNode)+"/job", "planted by the node's account", 0o600))
 	require.NoError(t, os.Symlink(m.root+"/etc/cron.d", m.root+dataDir(kindNode)+"/"+archivePrefix+"1"))

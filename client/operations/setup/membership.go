@@ -36,7 +36,7 @@ func (m Membership) Name() string {
 func (m Membership) Connect(ctx context.Context) (status wire.Cluster, authority []byte, err error) {
 	monitors := m.s.state.access().Monitors
 	if len(monitors) == 0 || m.s.state.secret == nil {
-		return wire.Cluster{}, nil, reject("this machine is not part of an encrypted cluster: run understudy join first, " +
+		return wire.Cluster{}, nil, host.Reject("this machine is not part of an encrypted cluster: run understudy join first, " +
 			"or see /usr/share/understudy/docs/proxy.md#hosts-outside-the-cluster")
 	}
 	if err := m.s.useSecret(m.s.state.secret); err != nil {
@@ -70,10 +70,10 @@ func (m Membership) CheckOwnsName(status wire.Cluster) error {
 	switch node := nodeByName(status, nodeName); {
 	case nodeName == "":
 	case node.UUID != m.s.state.identity.UUID:
-		return reject("this machine is no longer the cluster's node %s, whose proxy would lose its access. %s",
+		return host.Reject("this machine is no longer the cluster's node %s, whose proxy would lose its access. %s",
 			nodeName, leaveAdvice)
 	case m.s.isRegisteredElsewhere(m.s.state.node, node.Address):
-		return reject("node %s is registered at %s, whose proxy would lose its access. On a clone, run understudy leave. "+
+		return host.Reject("node %s is registered at %s, whose proxy would lose its access. On a clone, run understudy leave. "+
 			"If this machine has moved, run understudy join first", node.Name, node.Address)
 	}
 	return nil

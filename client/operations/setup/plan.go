@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/operations/host"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -101,7 +102,7 @@ func chooseListen(option string, current settings, defaultHost func() (string, e
 		return old, nil
 	}
 	if old != "" {
-		host, port = cmp.Or(host, addrHost(old)), addrPort(old)
+		host, port = cmp.Or(host, addrlist.Host(old)), addrlist.Port(old)
 	} else if host == "" {
 		host, err = defaultHost()
 	}
@@ -110,10 +111,10 @@ func chooseListen(option string, current settings, defaultHost func() (string, e
 
 // checkReachable rejects a daemon address that other machines cannot use.
 func checkReachable(address string) error {
-	host := addrHost(address)
-	ip, err := netip.ParseAddr(host)
-	if host == "" || host == "localhost" || (err == nil && !ip.IsGlobalUnicast()) {
-		return reject("other machines cannot reach this one at %s: specify an address on their network with --listen IP",
+	name := addrlist.Host(address)
+	ip, err := netip.ParseAddr(name)
+	if name == "" || name == "localhost" || (err == nil && !ip.IsGlobalUnicast()) {
+		return host.Reject("other machines cannot reach this one at %s: specify an address on their network with --listen IP",
 			address)
 	}
 	return nil
@@ -133,15 +134,15 @@ func chooseMonitorHost(networks []netip.Prefix, routeSource netip.Addr) (netip.A
 		}
 	}
 	if len(networks) == 0 {
-		return netip.Addr{}, reject("this machine has no address that other machines can reach: connect it to their network")
+		return netip.Addr{}, host.Reject("this machine has no address that other machines can reach: connect it to their network")
 	}
-	return netip.Addr{}, reject("this machine has several addresses, %s: "+
+	return netip.Addr{}, host.Reject("this machine has several addresses, %s: "+
 		"specify the one the nodes can reach with --listen IP", describeNetworks(networks))
 }
 
 // availablePort returns a daemon's default port, given the settings of the machine's other daemon.
 func availablePort(other settings) string {
-	if addrPort(other.get(keyListen)) == defaultPort {
+	if addrlist.Port(other.get(keyListen)) == defaultPort {
 		return secondPort
 	}
 	return defaultPort
@@ -157,22 +158,23 @@ func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 		addressChanged = !hasToken && (err != nil || listen != st.monitor.listen())
 	}
 	if o.Advertise != "" && (!hasBucket || !hasToken) {
-		addressChanged = addressChanged || withDefaultPort(o.Advertise, addrPort(st.monitor.listen())) != st.monitor.address()
+		advertised := withDefaultPort(o.Advertise, addrlist.Port(st.monitor.listen()))
+		addressChanged = addressChanged || advertised != st.monitor.address()
 	}
 	switch {
 	case st.monitor.get(keyPeers) != "" && hasBucket && !hasToken && !st.hasRegistry:
-		return reject("this machine is part of a cluster with a bucket, but its monitor has no data: " + lostMachineAdvice)
+		return host.Reject("this machine is part of a cluster with a bucket, but its monitor has no data: " + lostMachineAdvice)
 	case hasPeers && ((!st.hasRegistry && !hasBucket) || addressChanged):
-		return reject("%s sets %s: multiple monitors must be configured manually, "+
+		return host.Reject("%s sets %s: multiple monitors must be configured manually, "+
 			"see /usr/share/understudy/docs/installation.md#multiple-monitors",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && !st.hasOrphanedRegistry() && o.Name != "" && o.Name != name:
-		return reject("this machine already runs monitor %s, which cannot be renamed: omit --name", name)
+		return host.Reject("this machine already runs monitor %s, which cannot be renamed: omit --name", name)
 	case !hasToken && !st.hasRegistry && st.isNode():
-		return reject("this machine is node %s of a cluster. To replace that cluster's lost monitor, "+
+		return host.Reject("this machine is node %s of a cluster. To replace that cluster's lost monitor, "+
 			"run: understudy init --replace. %s", st.node.get(keyName), leaveAdvice)
 	case hasToken && st.hasRegistry && st.secret == nil:
-		return reject("%s contains monitor data that may not belong to the token's cluster. %s",
+		return host.Reject("%s contains monitor data that may not belong to the token's cluster. %s",
 			dataDir(kindMonitor), leaveAdvice)
 	}
 	return st.checkEncrypted()
@@ -219,7 +221,7 @@ func (j joinFacts) planNode() (p nodePlan, err error) {
 	st := j.state
 	p.clusterChanged = st.identity.Cluster != "" && st.identity.Cluster != j.status.Cluster
 	if p.clusterChanged && (hasHadPrimary(j.status) || st.secret == nil) {
-		return p, reject("this machine has joined another cluster: %s contains data of cluster %.8s, "+
+		return p, host.Reject("this machine has joined another cluster: %s contains data of cluster %.8s, "+
 			"but the token's monitor belongs to cluster %.8s. %s",
 			dataDir(kindNode), st.identity.Cluster, j.status.Cluster, leaveAdvice)
 	}
@@ -249,11 +251,11 @@ func (j joinFacts) planNode() (p nodePlan, err error) {
 func (j joinFacts) chooseName() (string, error) {
 	current := j.state.node.get(keyName)
 	if j.state.identity.Cluster != "" && current != "" && j.options.Name != "" && j.options.Name != current {
-		return "", reject("this machine is already node %s, which cannot be renamed: omit --name", current)
+		return "", host.Reject("this machine is already node %s, which cannot be renamed: omit --name", current)
 	}
 	name := cmp.Or(j.options.Name, current, j.hostname)
 	if err := protocol.CheckName("node", name); err != nil {
-		return "", reject("the node name defaults to the host name, but %v. Choose another with --name NAME", err)
+		return "", host.Reject("the node name defaults to the host name, but %v. Choose another with --name NAME", err)
 	}
 	return name, nil
 }
@@ -263,25 +265,25 @@ func (j joinFacts) chooseName() (string, error) {
 func (j joinFacts) checkName(p nodePlan, old wire.NodeStatus) error {
 	for _, c := range j.status.Rejected {
 		if c.Name == p.name && c.UUID != j.state.identity.UUID && c.Cluster != "" && !hasHadPrimary(j.status) {
-			return reject("the name %s is in use by the node at %s: choose another with --name NAME", c.Name, c.Address)
+			return host.Reject("the name %s is in use by the node at %s: choose another with --name NAME", c.Name, c.Address)
 		}
 	}
 	switch {
 	case old.Removed && old.UUID == j.state.identity.UUID:
-		return reject(removedAdvice, p.name)
+		return host.Reject(removedAdvice, p.name)
 	case !p.isReplacement && j.options.Replace && old.Name == "" && !p.clusterChanged:
-		return reject("the cluster has no node named %s to replace: specify the lost node with "+
+		return host.Reject("the cluster has no node named %s to replace: specify the lost node with "+
 			"--name NAME, or omit --replace. understudy status on another machine lists the nodes", p.name)
 	case !p.isReplacement:
 		return nil
 	case isUp(old):
-		return reject("the name %s is in use by the node at %s, which is running: choose another with --name NAME",
+		return host.Reject("the name %s is in use by the node at %s, which is running: choose another with --name NAME",
 			p.name, old.Address)
 	case !j.options.Replace:
-		return reject("the name %s is in use by the node at %s, which is down: choose another with --name NAME. "+
+		return host.Reject("the name %s is in use by the node at %s, which is down: choose another with --name NAME. "+
 			"If that node is permanently lost and this machine replaces it, add --replace", p.name, old.Address)
 	case len(p.inSync) > 0 && !j.options.ConfirmStopped:
-		return reject("%s at %s may hold the last in-sync replica of %s and may still serve clients. If possible, "+
+		return host.Reject("%s at %s may hold the last in-sync replica of %s and may still serve clients. If possible, "+
 			"restart it so that no writes are lost. Otherwise make sure that it stays off, and add --confirm-stopped",
 			p.name, old.Address, describeMaps(p.inSync))
 	}
@@ -294,11 +296,11 @@ func (j joinFacts) checkCluster(p nodePlan) error {
 	switch {
 	// The first empty node would become the primary of an empty map, which would make a registry rebuild impossible.
 	case isNew && len(j.token.Nodes) > 0 && len(nodeAddresses(j.status)) == 0:
-		return reject("the monitor is new and does not know the nodes at %s yet: run this command there first. "+
+		return host.Reject("the monitor is new and does not know the nodes at %s yet: run this command there first. "+
 			"If they are all lost, use the token from understudy cluster token on the monitor's machine, "+
 			"and see /usr/share/understudy/docs/disaster-recovery.md#total-loss", strings.Join(j.token.Nodes, ", "))
 	case isNew && p.asyncStandby:
-		return reject("the cluster has no primary for an asynchronous standby to replicate: first join a node without --async")
+		return host.Reject("the cluster has no primary for an asynchronous standby to replicate: first join a node without --async")
 	}
 	return nil
 }
@@ -311,7 +313,7 @@ func (j joinFacts) withAddress(p nodePlan) (_ nodePlan, err error) {
 
 	current := j.state.node
 	if isUnassigned(current.listen(), j.networks) {
-		current = current.with(setting{keyListen, net.JoinHostPort(host, addrPort(current.listen()))})
+		current = current.with(setting{keyListen, net.JoinHostPort(host, addrlist.Port(current.listen()))})
 	}
 	defaultHost := func() (string, error) { return host, nil }
 	if p.listen, err = chooseListen(j.options.Listen, current, defaultHost, port); err != nil {
@@ -366,7 +368,7 @@ func mapsInSync(status wire.Cluster, name string) (maps []string) {
 func remainingReplaceDelay(status wire.Cluster, name string, uptime time.Duration) (time.Duration, error) {
 	old := nodeByName(status, name)
 	if isUp(old) {
-		return 0, reject("%s at %s is running again, so it was not replaced", name, old.Address)
+		return 0, host.Reject("%s at %s is running again, so it was not replaced", name, old.Address)
 	}
 	downtime := uptime
 	if old.HeartbeatAgeMS >= 0 {
@@ -377,7 +379,7 @@ func remainingReplaceDelay(status wire.Cluster, name string, uptime time.Duratio
 	}
 	for _, n := range status.Nodes {
 		if isUp(n) && n.PeerStatus[name] == wire.PeerUp {
-			return 0, reject("the monitor cannot reach %s at %s, but %s can, so it was not replaced: "+
+			return 0, host.Reject("the monitor cannot reach %s at %s, but %s can, so it was not replaced: "+
 				"repair its network, or stop it", name, old.Address, n.Name)
 		}
 	}

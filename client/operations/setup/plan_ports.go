@@ -4,6 +4,8 @@ import (
 	"net"
 	"slices"
 	"strconv"
+
+	"understudy.example/pkg/transport/addrlist"
 )
 
 // This file chooses the ports of daemons that have neither --listen nor settings. They follow the other machines, because
@@ -13,22 +15,22 @@ import (
 // defaultNodePort returns the port for the named node, which will listen on host.
 func (j joinFacts) defaultNodePort(name, host string) string {
 	port := inheritedPort(j.options, j.referenceAddresses(name, host))
-	if local := j.state.monitor.get(keyListen); port == "" && addrPort(local) != secondPort { // This is the only machine.
+	if local := j.state.monitor.get(keyListen); port == "" && addrlist.Port(local) != secondPort { // This is the only machine.
 		port = inheritedPort(j.options, []string{local})
 	}
 	if port == "" {
 		return availablePort(j.state.monitor)
 	}
 
-	taken := []string{addrPort(j.state.monitor.get(keyListen))}
+	taken := []string{addrlist.Port(j.state.monitor.get(keyListen))}
 	for _, m := range j.status.MonitorProcesses() {
-		if m.Reachable && addrHost(m.Address) == host {
-			taken = append(taken, addrPort(m.Address))
+		if m.Reachable && addrlist.Host(m.Address) == host {
+			taken = append(taken, addrlist.Port(m.Address))
 		}
 	}
 	for _, n := range j.status.Nodes {
-		if isUp(n) && n.Name != name && addrHost(n.Address) == host {
-			taken = append(taken, addrPort(n.Address))
+		if isUp(n) && n.Name != name && addrlist.Host(n.Address) == host {
+			taken = append(taken, addrlist.Port(n.Address))
 		}
 	}
 	return firstFreePort(port, taken...)
@@ -55,7 +57,7 @@ func (j joinFacts) referenceAddresses(name, host string) []string {
 		}
 	}
 
-	others = slices.DeleteFunc(others, func(address string) bool { return addrHost(address) == host })
+	others = slices.DeleteFunc(others, func(address string) bool { return addrlist.Host(address) == host })
 	return append([]string{nodeByName(j.status, name).Address}, others...)
 }
 
@@ -65,7 +67,7 @@ func (j joinFacts) defaultMonitorAddress(node nodePlan) (string, error) {
 	var references []string
 	for _, m := range j.status.MonitorProcesses() {
 		switch neighbor := colocatedNode(j.status, m); {
-		case addrPort(neighbor.Address) != addrPort(node.listen):
+		case addrlist.Port(neighbor.Address) != addrlist.Port(node.listen):
 		case neighbor.Name == node.name: // This machine is being replaced.
 			references = slices.Insert(references, 0, m.Address)
 		default:
@@ -75,7 +77,7 @@ func (j joinFacts) defaultMonitorAddress(node nodePlan) (string, error) {
 
 	// An advertised address always gets the next port, so the listen address must too.
 	if port := inheritedPort(j.options, references); port != "" && node.advertise == "" {
-		return net.JoinHostPort(addrHost(node.listen), port), nil
+		return net.JoinHostPort(addrlist.Host(node.listen), port), nil
 	}
 	return colocatedAddress(node.listen)
 }
@@ -83,12 +85,12 @@ func (j joinFacts) defaultMonitorAddress(node nodePlan) (string, error) {
 // inheritedPort returns the first port among addresses that a daemon may bind, or "" if there is none. It also returns ""
 // if o advertises a port, because forwarded ports do not reveal those that the daemons listen on.
 func inheritedPort(o Options, addresses []string) string {
-	if addrPort(o.Advertise) != "" {
+	if addrlist.Port(o.Advertise) != "" {
 		return ""
 	}
 
 	for _, address := range addresses {
-		if _, port, err := parseListen(":" + addrPort(address)); err == nil {
+		if _, port, err := parseListen(":" + addrlist.Port(address)); err == nil {
 			return port
 		}
 	}

@@ -11,7 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -29,14 +31,14 @@ const (
 // colocatedAddress returns the address of a node's colocated monitor, which uses the next port. Both addresses are in
 // --listen format.
 func colocatedAddress(listen string) (string, error) {
-	port, err := strconv.Atoi(addrPort(listen))
+	port, err := strconv.Atoi(addrlist.Port(listen))
 	if err != nil {
 		return listen, nil
 	}
 	if port >= math.MaxUint16 {
-		return "", reject("the monitor uses the node's port plus one: choose a node port below %d", math.MaxUint16)
+		return "", host.Reject("the monitor uses the node's port plus one: choose a node port below %d", math.MaxUint16)
 	}
-	return net.JoinHostPort(addrHost(listen), strconv.Itoa(port+1)), nil
+	return net.JoinHostPort(addrlist.Host(listen), strconv.Itoa(port+1)), nil
 }
 
 // checkBucketInit rejects init with a bucket if it conflicts with the machine's existing setup. localMonitor is the local
@@ -46,18 +48,18 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 	isOnlyMonitor := st.hasRegistry && st.bucket.URL == "" && !st.isNode()
 	switch count := len(monitorAddresses(localMonitor.status)); {
 	case count > 2:
-		return reject("a bucket requires exactly two monitors, but this cluster has %d: "+
+		return host.Reject("a bucket requires exactly two monitors, but this cluster has %d: "+
 			"omit --bucket, or remove the others first with understudy monitor remove", count)
 	case hasWitness && witness.Address != b.URL:
-		return reject("the bucket %s is already the tiebreaker: specify that URL, or remove it first with understudy monitor remove %s",
+		return host.Reject("the bucket %s is already the tiebreaker: specify that URL, or remove it first with understudy monitor remove %s",
 			witness.Address, witness.Name)
 	case isOnlyMonitor && st.hasOrphanedRegistry() && localMonitor.err != nil:
-		return reject("%s contains an earlier cluster, whose settings are missing. To revive it, "+
+		return host.Reject("%s contains an earlier cluster, whose settings are missing. To revive it, "+
 			"see /usr/share/understudy/docs/installation.md#reinstall-after-a-purge. %s", dataDir(kindMonitor), startAfreshAdvice)
 	case isOnlyMonitor && localMonitor.err != nil:
-		return reject("this machine's monitor is not responding: start it with systemctl start understudy-monitor")
+		return host.Reject("this machine's monitor is not responding: start it with systemctl start understudy-monitor")
 	case isOnlyMonitor && len(localMonitor.status.Nodes) > 0:
-		return reject("this machine's monitor manages nodes on other machines, and init --bucket would add a node here: " +
+		return host.Reject("this machine's monitor manages nodes on other machines, and init --bucket would add a node here: " +
 			"see /usr/share/understudy/docs/installation.md#migrate-to-a-bucket")
 	}
 	return nil
@@ -68,15 +70,15 @@ func checkBucketInit(st state, b Bucket, localMonitor response) error {
 func checkBucketRebuild(st state, localMonitor response) error {
 	switch {
 	case st.identity.Cluster == "":
-		return reject("with a bucket, understudy join replaces a lost machine. " +
+		return host.Reject("with a bucket, understudy join replaces a lost machine. " +
 			"Run init --replace on the surviving machine only if there is no monitor leader: " + lostMachineAdvice)
 	case !st.hasRegistry || len(localMonitor.status.Monitors) == 1: // The latter is a new monitor from an earlier run.
 		return nil
 	case localMonitor.hasLeader():
-		return reject("the registry is not lost: monitor %s is the leader. Replace a lost machine with understudy join",
+		return host.Reject("the registry is not lost: monitor %s is the leader. Replace a lost machine with understudy join",
 			localMonitor.status.Leader)
 	}
-	return reject("this machine's monitor still has its registry. Recovering the other machine or the bucket " +
+	return host.Reject("this machine's monitor still has its registry. Recovering the other machine or the bucket " +
 		"is sufficient: understudy status shows what is missing. Otherwise make sure that the other machine stays off, " +
 		wipeMonitorAdvice + ". First " + lostMachineAdvice)
 }
@@ -109,7 +111,7 @@ func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
 		return p, nil
 	}
 	if len(others) > 2 {
-		return p, reject("the token includes a bucket, which requires exactly two monitors, but the cluster has %d: "+
+		return p, host.Reject("the token includes a bucket, which requires exactly two monitors, but the cluster has %d: "+
 			"get the current token with understudy cluster token on any cluster machine", len(others))
 	}
 
@@ -167,7 +169,7 @@ func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
 // colocatedNode returns the node on the same machine as m, or the zero value if there is none.
 func colocatedNode(status wire.Cluster, m wire.MonitorStatus) wire.NodeStatus {
 	for _, n := range status.Nodes {
-		if addrHost(n.Address) == addrHost(m.Address) && !n.Removed {
+		if addrlist.Host(n.Address) == addrlist.Host(m.Address) && !n.Removed {
 			return n
 		}
 	}
@@ -205,18 +207,18 @@ func (j joinFacts) checkMonitor(p monitorPlan, node nodePlan) error {
 	hasName := cmp.Or(j.state.monitor.get(keyName), defaultMonitorName) == p.name
 	switch {
 	case p.bucket == Bucket{}:
-		return reject("this machine will run the second monitor, but the token lacks the bucket's access key: "+
+		return host.Reject("this machine will run the second monitor, but the token lacks the bucket's access key: "+
 			"get one with understudy cluster token on the machine of monitor %s at %s", p.peer.Name, p.peer.Address)
 	case hasWitness && witness.Address != p.bucket.URL:
-		return reject("the token lists bucket %s, but the cluster uses %s: get the current token with understudy cluster token "+
+		return host.Reject("the token lists bucket %s, but the cluster uses %s: get the current token with understudy cluster token "+
 			"on the machine of monitor %s", p.bucket.URL, witness.Address, p.peer.Name)
 	case j.state.hasRegistry && p.lost.Address == j.state.monitor.address():
-		return reject("this machine no longer has the address of its monitor, %s. A new monitor can replace it "+
+		return host.Reject("this machine no longer has the address of its monitor, %s. A new monitor can replace it "+
 			"and copy the registry from %s: "+wipeMonitorAdvice, p.lost.Address, p.peer.Name)
 	case j.state.hasRegistry && (!hasName || (!isEmpty && !isSameCluster)):
-		return reject("this machine has data of a monitor that is not a cluster member: " + wipeMonitorAdvice)
+		return host.Reject("this machine has data of a monitor that is not a cluster member: " + wipeMonitorAdvice)
 	case p.listen == node.listen:
-		return reject("%s configures the monitor on %s, which is the node's address: choose another port there",
+		return host.Reject("%s configures the monitor on %s, which is the node's address: choose another port there",
 			settingsFile(kindMonitor), p.listen)
 	}
 	return checkReachable(p.address)

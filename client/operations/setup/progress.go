@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -148,7 +149,7 @@ func checkNodeFaults(status wire.Cluster, node wire.NodeStatus) error {
 		if other.Name != node.Name && isUp(other) && !other.Async && !node.Async && other.PeerStatus[node.Name] != wire.PeerUp {
 			return fmt.Errorf("%s at %s cannot reach %s at %s: allow TCP port %s between the nodes in both "+
 				"directions, or specify an address that all machines can reach with --listen",
-				other.Name, other.Address, node.Name, node.Address, addrPort(node.Address))
+				other.Name, other.Address, node.Name, node.Address, addrlist.Port(node.Address))
 		}
 	}
 	if fault := cmp.Or(node.UnreachableReason, node.AsyncRejection); fault != "" {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
@@ -65,7 +66,7 @@ func (s *session) survey(ctx context.Context, addresses []string, isNew func(wir
 func checkNoMonitor(responses []response, isNew func(wire.Cluster) bool) error {
 	for _, resp := range responses {
 		if resp.err == nil && resp.status.SourceNode == "" && !isNew(resp.status) {
-			return reject("the cluster's monitor is not lost: it responded through %s and is at %s. "+
+			return host.Reject("the cluster's monitor is not lost: it responded through %s and is at %s. "+
 				"To make this machine a node of that cluster, use understudy join with the token of understudy cluster token. "+
 				"For one of several monitors, see /usr/share/understudy/docs/disaster-recovery.md",
 				resp.address, strings.Join(monitorAddresses(resp.status), ", "))
@@ -102,7 +103,7 @@ func (s *session) rebuild(ctx context.Context, monitor string, relayed []string,
 	rebuilt, err := s.requestRebuild(ctx, monitor, relayed)
 	switch code := problem.CodeOf(err); {
 	case code == problem.NotFound:
-		return unavailable("the registry was not rebuilt because the monitor receives no heartbeats. It keeps running. " +
+		return host.Unavailable("the registry was not rebuilt because the monitor receives no heartbeats. It keeps running. " +
 			"Start the nodes, allow them to reach its port, then rerun this command. " +
 			"If they are all lost, see /usr/share/understudy/docs/disaster-recovery.md#total-loss")
 	case code == problem.WouldLoseData:
@@ -117,12 +118,12 @@ func (s *session) rebuild(ctx context.Context, monitor string, relayed []string,
 	for _, report := range rebuilt.Reports {
 		names = append(names, report.Name)
 	}
-	s.printf("rebuilt the registry from %s: no acknowledged writes were lost", strings.Join(uniqueAddresses(names), ", "))
+	s.Printf("rebuilt the registry from %s: no acknowledged writes were lost", strings.Join(uniqueAddresses(names), ", "))
 	status, err := s.status(ctx, []string{monitor})
 	if err != nil {
 		return err
 	}
-	s.printf("%s", describeSettings(status.Settings, lost))
+	s.Printf("%s", describeSettings(status.Settings, lost))
 	return nil
 }
 

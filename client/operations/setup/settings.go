@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -96,18 +97,8 @@ func (s settings) withUnknownPeer() settings {
 
 // localAddress returns the address that local processes use to reach a daemon that listens on listen.
 func localAddress(listen string) string {
-	if host := addrHost(listen); host == "" || net.ParseIP(host).IsUnspecified() {
-		return net.JoinHostPort("127.0.0.1", addrPort(listen))
+	if host := addrlist.Host(listen); host == "" || net.ParseIP(host).IsUnspecified() {
+		return net.JoinHostPort("127.0.0.1", addrlist.Port(listen))
 	}
 	return listen
-}
-
-func addrHost(address string) string {
-	host, _, _ := net.SplitHostPort(address)
-	return host
-}
-
-func addrPort(address string) string {
-	_, port, _ := net.SplitHostPort(address)
-	return port
 }

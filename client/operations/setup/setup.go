@@ -35,7 +35,7 @@ import (
 	"time"
 
 	"understudy.example/client/operations/host"
-	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -69,9 +69,9 @@ type Options struct {
 
 // session holds the state of one command invocation.
 type session struct {
+	host.Printer
 	machine host.Machine
 	state   state // before any changes
-	out     io.Writer
 	changes changes
 
 	// Set by useSecret.
@@ -85,14 +85,14 @@ type session struct {
 // call close.
 func newSession(m host.Machine, kind string, out io.Writer) (*session, error) {
 	if host.Exists(m.Root(), leavingFile) {
-		return nil, reject("this machine has not finished leaving its cluster: rerun understudy leave")
+		return nil, host.Reject("this machine has not finished leaving its cluster: rerun understudy leave")
 	}
 	return lockMachine(m, kind, out)
 }
 
 // lockMachine is like [newSession], but also accepts a machine that has not finished leaving its cluster.
 func lockMachine(m host.Machine, kind string, out io.Writer) (*session, error) {
-	s := &session{machine: m, out: out, changes: changes{host.Changes{Machine: m, Out: out}}}
+	s := &session{machine: m, Out: out, changes: changes{host.Changes{Machine: m, Out: out}}}
 	err := s.changes.Lock(unitName(kind))
 	if err != nil {
 		return nil, err
@@ -112,30 +112,17 @@ func (s *session) close() {
 	s.changes.Close()
 }
 
-// printf prints a line for the operator. It ignores errors, because a closed output must not interrupt the setup.
-func (s *session) printf(format string, args ...any) { fmt.Fprintf(s.out, format+"\n", args...) }
-
-// reject returns the error for a failed check, which makes the CLI exit with the code for a rejected request.
-func reject(format string, args ...any) error {
-	return problem.Errorf(problem.Forbidden, format, args...)
-}
-
-// unavailable returns the error for an unresponsive server.
-func unavailable(format string, args ...any) error {
-	return problem.Errorf(problem.NoLeader, format, args...)
-}
-
 // listen binds address to verify that a daemon will be able to. The caller must close the listener.
 func (s *session) listen(ctx context.Context, address string) (net.Listener, error) {
 	ln, err := s.machine.Listen(ctx, address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, reject("%s is in use by another process: stop it, or choose another port with --listen :PORT", address)
+		return nil, host.Reject("%s is in use by another process: stop it, or choose another port with --listen :PORT", address)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		networks, _ := s.machine.Networks() // Used only in the error message.
-		return nil, reject("%s is not an address of this machine: specify one of [%s] with --listen. "+
+		return nil, host.Reject("%s is not an address of this machine: specify one of [%s] with --listen. "+
 			"If other machines reach it at %[1]s through NAT, specify it with --advertise",
-			addrHost(address), describeNetworks(networks))
+			addrlist.Host(address), describeNetworks(networks))
 	case err != nil:
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
@@ -157,7 +144,7 @@ func (s *session) writeSettings(current settings, values ...setting) (changed bo
 		if err := s.changes.WriteFile(s.state.secretFile, strings.Join(s.secret, "\n")+"\n", 0o600); err != nil {
 			return false, err
 		}
-		s.printf("wrote the cluster's secret to %s", s.state.secretFile)
+		s.Printf("wrote the cluster's secret to %s", s.state.secretFile)
 	}
 	if current.get(keySecretFile) == "" {
 		values = append(values, setting{keySecretFile, s.state.secretFile})
@@ -167,8 +154,8 @@ func (s *session) writeSettings(current settings, values ...setting) (changed bo
 
 // printStartCommand prints the command that starts a daemon on a machine without systemd.
 func (s *session) printStartCommand(kind string) {
-	s.printf("systemd is not running on this machine. Start or restart the %s with this command, now and at every boot:", kind)
-	s.printf("  (set -a; . %s; exec understudy-%s --data %s)", settingsFile(kind), kind, dataDir(kind))
+	s.Printf("systemd is not running on this machine. Start or restart the %s with this command, now and at every boot:", kind)
+	s.Printf("  (set -a; . %s; exec understudy-%s --data %s)", settingsFile(kind), kind, dataDir(kind))
 }
 
 func describeNetworks(networks []netip.Prefix) string {

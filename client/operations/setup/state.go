@@ -92,7 +92,7 @@ func (id identity) checkFormat() error {
 	if id.Format == 0 || id.Format == version.DataFormat {
 		return nil
 	}
-	return reject("%s has format %d, but this release reads format %d: %s",
+	return host.Reject("%s has format %d, but this release reads format %d: %s",
 		dataDir(kindNode), id.Format, version.DataFormat, protocol.FormatAdvice(int64(id.Format), version.DataFormat))
 }
 
@@ -170,7 +170,7 @@ func (s state) monitors(self string) (all []string) {
 func (s state) checkEncrypted() error {
 	hasRun := (s.isMonitor() && s.hasRegistry) || (s.isNode() && s.identity.Cluster != "")
 	if hasRun && s.configuredSecretFile() == "" {
-		return reject("this machine belongs to a cluster without a secret, which has no token: " +
+		return host.Reject("this machine belongs to a cluster without a secret, which has no token: " +
 			"see /usr/share/understudy/docs/security.md#enable-encryption-on-a-running-cluster. " + leaveAdvice)
 	}
 	return nil
@@ -183,7 +183,7 @@ func (s state) chooseSecret(t Token) ([]string, error) {
 		return t.Secret, nil
 	}
 	if !slices.ContainsFunc(s.secret, func(secret string) bool { return slices.Contains(t.Secret, secret) }) {
-		return nil, reject("the token is for a different cluster than this machine's: %s contains a different secret. "+
+		return nil, host.Reject("the token is for a different cluster than this machine's: %s contains a different secret. "+
 			"Check the token with understudy cluster token. %s", s.secretFile, leaveAdvice)
 	}
 	return s.secret, nil

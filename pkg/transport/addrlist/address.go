@@ -31,3 +31,15 @@ func ParseAddresses(texts []string) (addresses []string, needsTLS bool, err erro
 	}
 	return addresses, needsTLS, nil
 }
+
+// Host returns the host of a host:port address, or "" if the address has another form.
+func Host(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	return host
+}
+
+// Port returns the port of a host:port address, or "" if the address has another form.
+func Port(address string) string {
+	_, port, _ := net.SplitHostPort(address)
+	return port
+}
