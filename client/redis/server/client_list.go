@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
@@ -132,10 +133,10 @@ func parseListFilter(options []string) (clientFilter, resp.Reply) {
 	case len(options) == 0:
 		return func(clientLine) bool { return true }, nil
 
-	case len(options) == 2 && strings.EqualFold(options[0], "TYPE"):
+	case len(options) == 2 && ascii.EqualFold(options[0], "TYPE"):
 		return parseClientType(options[1])
 
-	case len(options) >= 2 && strings.EqualFold(options[0], "ID"):
+	case len(options) >= 2 && ascii.EqualFold(options[0], "ID"):
 		ids := map[int64]bool{}
 		for _, text := range options[1:] {
 			id, ok := resp.ParseInteger(text)
@@ -150,7 +151,7 @@ func parseListFilter(options []string) (clientFilter, resp.Reply) {
 }
 
 func parseClientType(text string) (clientFilter, resp.Reply) {
-	switch kind := strings.ToLower(text); kind {
+	switch kind := ascii.ToLower(text); kind {
 	case "normal", "pubsub":
 		return func(l clientLine) bool { return l.isSubscriber == (kind == "pubsub") }, nil
 	case "master", "replica", "slave":
@@ -175,7 +176,7 @@ func (a *admin) killClients(options []string) resp.Reply {
 	// As in Redis, a repeated filter replaces the earlier one.
 	filters := map[string]clientFilter{}
 	for pair := range slices.Chunk(append([]string{"SKIPME", "YES"}, options...), 2) {
-		name := strings.ToUpper(pair[0])
+		name := ascii.ToUpper(pair[0])
 		filter, rejection := parseKillFilter(name, pair[1], a.session.id)
 		if rejection != nil {
 			return rejection
@@ -236,7 +237,7 @@ func parseKillFilter(name, value string, ownID int64) (clientFilter, resp.Reply)
 	case "LADDR":
 		return func(l clientLine) bool { return l.local.out.socket.localAddress() == value }, nil
 	case "SKIPME":
-		if skips := strings.EqualFold(value, "YES"); skips || strings.EqualFold(value, "NO") {
+		if skips := ascii.EqualFold(value, "YES"); skips || ascii.EqualFold(value, "NO") {
 			return func(l clientLine) bool { return !skips || l.id != ownID }, nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
@@ -117,7 +118,7 @@ func isAdministrative(name string, args []string) bool {
 	case "config", "monitor", "slowlog":
 		return true
 	case "client":
-		return strings.EqualFold(args[1], "LIST") || strings.EqualFold(args[1], "KILL")
+		return ascii.EqualFold(args[1], "LIST") || ascii.EqualFold(args[1], "KILL")
 	}
 	return false
 }
@@ -126,7 +127,7 @@ func isAdministrative(name string, args []string) bool {
 // because a malformed command can have the password in any position.
 func redactArguments(name string, args []string) []string {
 	matches := func(i int, words ...string) bool {
-		return i < len(args) && slices.ContainsFunc(words, func(word string) bool { return strings.EqualFold(args[i], word) })
+		return i < len(args) && slices.ContainsFunc(words, func(word string) bool { return ascii.EqualFold(args[i], word) })
 	}
 
 	var kept int

@@ -3,9 +3,9 @@ package server
 import (
 	"context"
 	"errors"
-	"strings"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
@@ -101,14 +101,14 @@ func (d *dispatcher) checkState(cmd *commands.Entry, h handler) resp.Reply {
 	case d.subscriber.isRestricted() && !h.has(whileSubscribed) && cmd.Name != "ping":
 		return rejectWhileSubscribed(cmd.Name)
 	case d.tx.isOpen && h.run != nil && !h.has(immediate):
-		return d.tx.reject(resp.Failuref(resp.CodeUnsupported, "%s is not supported inside MULTI", strings.ToUpper(cmd.Name)))
+		return d.tx.reject(resp.Failuref(resp.CodeUnsupported, "%s is not supported inside MULTI", ascii.ToUpper(cmd.Name)))
 	}
 	return nil
 }
 
 // execute is the part of [dispatcher.dispatch] for a command that has been accepted.
 func (d *dispatcher) execute(cmd *commands.Entry, h handler, args []string) resp.Reply {
-	if cmd.Name == "config" && strings.EqualFold(args[1], "GET") {
+	if cmd.Name == "config" && ascii.EqualFold(args[1], "GET") {
 		if failure := d.admin.refreshSettings(args[2:]); failure != nil {
 			return d.tx.reject(failure)
 		}

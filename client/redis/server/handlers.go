@@ -8,6 +8,7 @@ import (
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
@@ -129,11 +130,11 @@ func (d *dispatcher) flush(args []string) resp.Reply {
 		return resp.ReplySyntaxError
 	}
 
-	all := strings.EqualFold(args[0], "FLUSHALL")
+	all := ascii.EqualFold(args[0], "FLUSHALL")
 	isShared := d.server.options.HomeMap == protocol.DefaultMapName && !d.server.options.MayFlushDefault
 	if isShared && (all || d.session.database == 0) { // Frameworks flush to clear their own cache.
 		return resp.Failuref(resp.CodeNoPermission, "%s would delete every application's keys in the map default: "+
-			"run understudy map create NAME, and start the proxy with --map NAME", strings.ToUpper(args[0]))
+			"run understudy map create NAME, and start the proxy with --map NAME", ascii.ToUpper(args[0]))
 	}
 
 	defer d.server.tracking.InvalidateAll()
@@ -205,13 +206,13 @@ func (d *dispatcher) client(args []string) resp.Reply {
 			return nil
 		}
 		return d.session.name
-	case strings.EqualFold(args[1], "TRACKING") && len(args) > 2:
+	case ascii.EqualFold(args[1], "TRACKING") && len(args) > 2:
 		return d.tracker.set(args[2], args[3:])
-	case strings.EqualFold(args[1], "LIST"):
+	case ascii.EqualFold(args[1], "LIST"):
 		return d.admin.listClients(args[2:])
 	case commands.IsSubcommand(args, "INFO", 0):
 		return d.admin.describeClient()
-	case strings.EqualFold(args[1], "KILL") && len(args) > 2:
+	case ascii.EqualFold(args[1], "KILL") && len(args) > 2:
 		return d.admin.killClients(args[2:])
 	}
 	return commands.RejectSubcommand(args,

@@ -1,8 +1,7 @@
 package server
 
 import (
-	"strings"
-
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/resp"
 )
@@ -27,7 +26,7 @@ func (m *replyMode) isMuted() bool { return m.isOff || m.skipsCurrent }
 //
 // The new mode applies to the reply that it returns.
 func (m *replyMode) set(mode string) resp.Reply {
-	switch strings.ToUpper(mode) {
+	switch ascii.ToUpper(mode) {
 	case "ON":
 		*m = replyMode{}
 	case "OFF":
@@ -47,7 +46,7 @@ func (d *dispatcher) keepRepliesAligned(args []string) {
 	var isMisaligned bool
 	switch d.session.command.Name {
 	case "replconf": // Redis does not reply to a replica's acknowledgments.
-		if len(args) > 1 && len(args)%2 == 1 && (strings.EqualFold(args[1], "ACK") || strings.EqualFold(args[1], "GETACK")) {
+		if len(args) > 1 && len(args)%2 == 1 && (ascii.EqualFold(args[1], "ACK") || ascii.EqualFold(args[1], "GETACK")) {
 			d.session.replies.skipsCurrent = true
 		}
 	case "reset": // The client expects replies to resume, and messages to stop.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
@@ -100,10 +101,10 @@ func (s *session) hello(args []string) resp.Reply {
 	name := s.name
 	for options := args[min(2, len(args)):]; len(options) > 0; {
 		switch {
-		case strings.EqualFold(options[0], "AUTH") && len(options) >= 3:
+		case ascii.EqualFold(options[0], "AUTH") && len(options) >= 3:
 			passwords = append(passwords, options[2])
 			options = options[3:]
-		case strings.EqualFold(options[0], "SETNAME") && len(options) >= 2:
+		case ascii.EqualFold(options[0], "SETNAME") && len(options) >= 2:
 			name = options[1]
 			if rejection := checkClientName(name); rejection != nil {
 				return rejection
@@ -159,7 +160,7 @@ func (s *session) quit([]string) resp.Reply {
 
 // CLIENT SETINFO LIB-NAME|LIB-VER value
 func (l *library) set(attribute, value string) resp.Reply {
-	field := map[string]*string{"LIB-NAME": &l.name, "LIB-VER": &l.version}[strings.ToUpper(attribute)]
+	field := map[string]*string{"LIB-NAME": &l.name, "LIB-VER": &l.version}[ascii.ToUpper(attribute)]
 	switch {
 	case field == nil:
 		return resp.Errorf("Unrecognized option '%.64s'", attribute)

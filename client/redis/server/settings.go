@@ -5,11 +5,11 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 
 	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/transport/routing"
@@ -73,7 +73,7 @@ func (s *settings) parse(pairs []string) (changes settingChanges, rejection resp
 	changes.own = map[*atomic.Int64]int64{}
 	seen := map[string]bool{}
 	for pair := range slices.Chunk(pairs, 2) {
-		name := strings.ToLower(pair[0])
+		name := ascii.ToLower(pair[0])
 		setting, isOwn := s.byName()[name]
 		value, isInteger := resp.ParseInteger(pair[1])
 
@@ -123,13 +123,13 @@ func (s *statistics) Settings(db executor.Database) map[string]string {
 // changesConfig reports whether args, which invoke CONFIG, need [admin.configure]. Package commands has the other
 // subcommands, because a transaction may contain them.
 func changesConfig(args []string) bool {
-	return len(args) > 1 && (strings.EqualFold(args[1], "SET") || strings.EqualFold(args[1], "RESETSTAT"))
+	return len(args) > 1 && (ascii.EqualFold(args[1], "SET") || ascii.EqualFold(args[1], "RESETSTAT"))
 }
 
 // CONFIG SET name value [name value ...]
 // CONFIG RESETSTAT
 func (a *admin) configure(args []string) resp.Reply {
-	isSet := strings.EqualFold(args[1], "SET")
+	isSet := ascii.EqualFold(args[1], "SET")
 	switch {
 	case isSet && len(args) >= 4 && len(args)%2 == 0:
 		return a.changeSettings(args[2:])
@@ -137,7 +137,7 @@ func (a *admin) configure(args []string) resp.Reply {
 		a.server.stats.reset()
 		return resp.ReplyOK
 	}
-	return resp.WrongArity("config|" + strings.ToLower(args[1]))
+	return resp.WrongArity("config|" + ascii.ToLower(args[1]))
 }
 
 // changeSettings changes all the settings in pairs of names and values, or none.
@@ -178,9 +178,9 @@ func (a *admin) refreshSettings(patterns []string) resp.Reply {
 		}
 		return nil, err
 	}
-	names := func(pattern string) bool { return strings.EqualFold(pattern, engine.NotificationsSetting) }
+	names := func(pattern string) bool { return ascii.EqualFold(pattern, engine.NotificationsSetting) }
 	matches := func(pattern string) bool {
-		return executor.MatchGlob(strings.ToLower(pattern), engine.NotificationsSetting)
+		return executor.MatchGlob(ascii.ToLower(pattern), engine.NotificationsSetting)
 	}
 
 	switch {

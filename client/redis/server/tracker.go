@@ -2,9 +2,9 @@ package server
 
 import (
 	"context"
-	"strings"
 
 	"understudy.example/client/redis/tracking"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/resp"
 )
 
@@ -35,10 +35,10 @@ func (t *tracker) set(state string, options []string) resp.Reply {
 	switch {
 	case rejection != nil:
 		return rejection
-	case strings.EqualFold(state, "OFF"):
+	case ascii.EqualFold(state, "OFF"):
 		t.stop(t.server.tracking.Forget)
 		return resp.ReplyOK
-	case !strings.EqualFold(state, "ON"):
+	case !ascii.EqualFold(state, "ON"):
 		return resp.ReplySyntaxError
 	}
 
@@ -82,7 +82,7 @@ func (t *tracker) redirect() int64 {
 func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {
 	o := trackingOptions{targetID: t.id}
 	for ; len(args) > 0; args = args[1:] {
-		switch option := strings.ToUpper(args[0]); {
+		switch option := ascii.ToUpper(args[0]); {
 		case option == "OPTIN":
 			o.isOptIn = true
 		case option == "OPTOUT":
@@ -108,7 +108,7 @@ func (t *tracker) parseOptions(args []string) (trackingOptions, resp.Reply) {
 
 // CLIENT CACHING YES|NO
 func (t *tracker) setCaching(choice string) resp.Reply {
-	isValid := (t.isOptIn && strings.EqualFold(choice, "YES")) || (t.isOptOut && strings.EqualFold(choice, "NO"))
+	isValid := (t.isOptIn && ascii.EqualFold(choice, "YES")) || (t.isOptOut && ascii.EqualFold(choice, "NO"))
 	if t.client == nil || !isValid {
 		return resp.Errorf("CLIENT CACHING takes only YES after CLIENT TRACKING ON OPTIN, or NO after OPTOUT")
 	}

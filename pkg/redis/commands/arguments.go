@@ -3,11 +3,11 @@ package commands
 import (
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
@@ -83,7 +83,7 @@ func (w *words) next() string {
 
 // beginsWith reports whether the next argument is the option, in any case.
 func (w *words) beginsWith(option string) bool {
-	return len(*w) > 0 && strings.EqualFold((*w)[0], option)
+	return len(*w) > 0 && ascii.EqualFold((*w)[0], option)
 }
 
 // accept consumes the next argument if it is the option, in any case.
@@ -120,10 +120,10 @@ func (w *words) expect(option string) { executor.Check(w.accept(option), resp.Re
 func (w *words) expectEnd() { executor.Check(len(*w) == 0, resp.ReplySyntaxError) }
 
 // keyword returns an argument in upper case, to compare it with the names of options. It cuts one that is longer than any
-// of them, because converting text that is not ASCII takes far longer than an argument is charged for.
+// of them, so that a large argument is not copied.
 func keyword(text string) string {
 	const maxBytes = 32
-	return strings.ToUpper(text[:min(len(text), maxBytes)])
+	return ascii.ToUpper(text[:min(len(text), maxBytes)])
 }
 
 // timeoutArg parses a timeout in seconds.

@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 	"math/bits"
 	"slices"
-	"strings"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
@@ -96,8 +96,8 @@ func parseSearchRange(args words) (first, last, unit int64) {
 	if len(args) > 0 {
 		first = integerArg(args[0])
 	}
-	if len(args) > 2 && !strings.EqualFold(args[2], "BYTE") {
-		executor.Check(strings.EqualFold(args[2], "BIT"), resp.ReplySyntaxError)
+	if len(args) > 2 && !ascii.EqualFold(args[2], "BYTE") {
+		executor.Check(ascii.EqualFold(args[2], "BIT"), resp.ReplySyntaxError)
 		unit = 1
 	}
 	if len(args) > 1 {

@@ -2,9 +2,9 @@ package commands
 
 import (
 	"fmt"
-	"strings"
 
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
@@ -118,7 +118,7 @@ func setGroupID(c *executor.Call) resp.Reply {
 func parseGroupOptions(subcommand string, args words) (createsStream bool) {
 	for len(args) > 0 {
 		switch {
-		case strings.EqualFold(subcommand, "CREATE") && args.accept("MKSTREAM"):
+		case ascii.EqualFold(subcommand, "CREATE") && args.accept("MKSTREAM"):
 			createsStream = true
 		case len(args) >= 2 && args.accept("ENTRIESREAD"):
 			executor.Check(integerArg(args.next()) >= -1, "ERR value for ENTRIESREAD must be positive or -1")

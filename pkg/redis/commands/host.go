@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
@@ -68,7 +68,7 @@ func (h hostCommands) info(c *executor.Call) resp.Reply {
 //
 // Package server executes SET and RESETSTAT. The other subcommands get the error of a hosted Redis, which clients expect.
 func (h hostCommands) config(c *executor.Call) resp.Reply {
-	if !strings.EqualFold(c.Args[1], "GET") {
+	if !ascii.EqualFold(c.Args[1], "GET") {
 		return resp.Errorf("unknown command 'CONFIG %.64s': Understudy supports only CONFIG GET, SET and RESETSTAT", c.Args[1])
 	}
 	if len(c.Args) < 3 {
@@ -82,7 +82,7 @@ func (h hostCommands) config(c *executor.Call) resp.Reply {
 	var patterns []string
 	for _, pattern := range c.Args[2:] {
 		c.Spend(lowerCaseSteps * int64(len(pattern)))
-		patterns = append(patterns, strings.ToLower(pattern))
+		patterns = append(patterns, ascii.ToLower(pattern))
 	}
 
 	settings := h.Settings(c.Database())

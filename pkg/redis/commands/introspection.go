@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
@@ -194,9 +195,9 @@ func (l *catalog) run(c *executor.Call) resp.Reply {
 		return l.commands
 	case IsSubcommand(c.Args, "COUNT", 0):
 		return int64(len(l.commands))
-	case strings.EqualFold(c.Args[1], "INFO"):
+	case ascii.EqualFold(c.Args[1], "INFO"):
 		return l.describe(c.Args[2:])
-	case strings.EqualFold(c.Args[1], "LIST"):
+	case ascii.EqualFold(c.Args[1], "LIST"):
 		return l.list(c, c.Args[2:])
 	}
 	return RejectSubcommand(c.Args, "COUNT", "INFO", "LIST")
@@ -209,7 +210,7 @@ func (l *catalog) describe(names []string) resp.Reply {
 
 	replies := make([]resp.Reply, len(names))
 	for i, name := range names {
-		replies[i] = l.byName[strings.ToLower(keyword(name))]
+		replies[i] = l.byName[ascii.ToLower(keyword(name))]
 	}
 	return replies
 }
@@ -230,7 +231,7 @@ func (l *catalog) list(c *executor.Call, args words) resp.Reply {
 		return resp.Failuref(resp.CodeUnsupported, "commands have no ACL categories: filter by PATTERN").Routine()
 	case "PATTERN":
 		c.Spend(int64(len(filter)))
-		matches := c.Matcher(strings.ToLower(filter))
+		matches := c.Matcher(ascii.ToLower(filter))
 		return resp.StringReplies(slices.DeleteFunc(slices.Clone(l.names), func(name string) bool { return !matches(name) }))
 	}
 	return resp.ReplySyntaxError

@@ -3,10 +3,10 @@ package commands
 import (
 	"cmp"
 	"math"
-	"strings"
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
@@ -279,7 +279,7 @@ func countSucceeded(results []kv.OpResult) resp.Reply {
 func always([]string) bool { return true }
 
 func memoryKeys(args []string) []string {
-	if len(args) > 2 && strings.EqualFold(args[1], "USAGE") {
+	if len(args) > 2 && ascii.EqualFold(args[1], "USAGE") {
 		return args[2:3]
 	}
 	return nil

@@ -2,9 +2,9 @@ package commands
 
 import (
 	"slices"
-	"strings"
 
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
@@ -58,10 +58,10 @@ type popFamily struct {
 }
 
 func (f popFamily) parseEnd(word string) end {
-	if strings.EqualFold(word, f.headName) {
+	if ascii.EqualFold(word, f.headName) {
 		return head
 	}
-	executor.Check(strings.EqualFold(word, f.tailName), resp.ReplySyntaxError)
+	executor.Check(ascii.EqualFold(word, f.tailName), resp.ReplySyntaxError)
 	return tail
 }
 

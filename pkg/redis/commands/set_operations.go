@@ -5,9 +5,9 @@ import (
 	"math"
 	"math/bits"
 	"slices"
-	"strings"
 
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
@@ -220,7 +220,7 @@ func parseOperands(c *executor.Call, first int) (operands []operand, options wor
 	options = c.Args[1+first:]
 	count := integerArg(options.next())
 	if count < 1 {
-		executor.Raise(resp.Errorf("at least 1 input key is needed for '%s' command", strings.ToLower(c.Args[0])))
+		executor.Raise(resp.Errorf("at least 1 input key is needed for '%s' command", ascii.ToLower(c.Args[0])))
 	}
 	executor.Check(count <= int64(len(options)), resp.ReplySyntaxError)
 

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"math"
 	"strconv"
-	"strings"
 
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )
@@ -79,7 +79,7 @@ func xinfo(c *executor.Call) resp.Reply {
 		describe = listGroups
 	case IsSubcommand(c.Args, "CONSUMERS", 2):
 		describe = listConsumers
-	case strings.EqualFold(c.Args[1], "STREAM") && len(c.Items) > 0:
+	case ascii.EqualFold(c.Args[1], "STREAM") && len(c.Items) > 0:
 		describe = describeStream
 	default:
 		return RejectSubcommand(c.Args, "STREAM", "GROUPS", "CONSUMERS")

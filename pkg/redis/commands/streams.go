@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
@@ -334,11 +335,11 @@ func (e end) streamRange(c *executor.Call) resp.Reply {
 func streamKeys(args []string) []string {
 	for i := 1; i < len(args); i += 2 {
 		switch option := args[i]; {
-		case strings.EqualFold(option, "GROUP"): // It has two arguments instead of one.
+		case ascii.EqualFold(option, "GROUP"): // It has two arguments instead of one.
 			i++
-		case strings.EqualFold(option, "NOACK"): // It has none.
+		case ascii.EqualFold(option, "NOACK"): // It has none.
 			i--
-		case strings.EqualFold(option, "STREAMS"):
+		case ascii.EqualFold(option, "STREAMS"):
 			rest := args[i+1:]
 			return rest[:len(rest)/2]
 		}

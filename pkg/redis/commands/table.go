@@ -32,6 +32,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
@@ -103,7 +104,7 @@ func (t *Table) Add(category string, e *Entry) {
 	e.Category = category
 	e.subcommands = subcommandArities[e.Name]
 	t.entries[e.Name] = e
-	t.entries[strings.ToUpper(e.Name)] = e
+	t.entries[ascii.ToUpper(e.Name)] = e
 	t.ordered = append(t.ordered, e)
 }
 
@@ -118,7 +119,7 @@ func (t *Table) addAll(category string, commands []executor.Command) {
 func (t *Table) Lookup(args []string) (*Entry, resp.Reply) {
 	e := t.entries[args[0]]
 	if e == nil {
-		e = cmp.Or(t.entries[strings.ToLower(args[0])], t.unknown)
+		e = cmp.Or(t.entries[ascii.ToLower(args[0])], t.unknown)
 	}
 	if e == t.unknown && strings.Contains(args[0], ".") {
 		e = t.module
@@ -140,7 +141,7 @@ func (t *Table) Lookup(args []string) (*Entry, resp.Reply) {
 func (t *Table) Supported() []*Entry { return t.ordered }
 
 // Knows reports whether name, in any case, is a command of Redis.
-func (t *Table) Knows(name string) bool { return t.entries[strings.ToLower(name)] != nil }
+func (t *Table) Knows(name string) bool { return t.entries[ascii.ToLower(name)] != nil }
 
 // Implements reports whether e is the named command, and supports the named subcommand. Names are as in Redis's
 // statistics: "get" or "client|list".
@@ -151,7 +152,7 @@ func (e *Entry) Implements(name string) bool {
 
 // knowsSubcommand reports whether e has that subcommand, in any case, in Redis 7.2.
 func (e *Entry) knowsSubcommand(name string) bool {
-	name = strings.ToLower(keyword(name))
+	name = ascii.ToLower(keyword(name))
 	return e.subcommands[name] != 0 || isListed(unsupportedSubcommands, e.Name+"|"+name)
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/resp"
 )
 
@@ -55,7 +56,7 @@ func rejectCommand(name string, isMissing bool) resp.Reply {
 	switch {
 	case !isMissing:
 		return resp.Errorf(format, name)
-	case isListed(adminCommands, strings.ToLower(name)):
+	case isListed(adminCommands, ascii.ToLower(name)):
 		return resp.Failuref(resp.CodeUnsupported, format, name).Routine()
 	}
 	return resp.Failuref(resp.CodeUnsupported, format, name)
@@ -66,8 +67,8 @@ func rejectCommand(name string, isMissing bool) resp.Reply {
 func RejectSubcommand(args []string, supported ...string) resp.Reply {
 	const format = "unknown subcommand '%.64s': Understudy supports %s"
 
-	if slices.Contains(supported, strings.ToUpper(args[1])) {
-		return resp.WrongArity(strings.ToLower(args[0] + "|" + args[1]))
+	if slices.Contains(supported, ascii.ToUpper(args[1])) {
+		return resp.WrongArity(ascii.ToLower(args[0] + "|" + args[1]))
 	}
 	return resp.Failuref(resp.CodeUnsupported, format, args[1], strings.Join(supported, ", ")).Routine()
 }
@@ -87,7 +88,7 @@ func IsProbe(name string, r resp.Reply) bool {
 
 // IsSubcommand reports whether args invoke the named subcommand with that many arguments of its own.
 func IsSubcommand(args []string, name string, count int) bool {
-	return len(args) == 2+count && strings.EqualFold(args[1], name)
+	return len(args) == 2+count && ascii.EqualFold(args[1], name)
 }
 
 // isListed reports whether name is one of the words of list.

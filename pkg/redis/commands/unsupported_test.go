@@ -41,3 +41,20 @@ func TestLaterSubcommand_CountsAsUnknownCommand(t *testing.T) {
 			EXEC => -EXECABORT...`)
 	})
 }
+
+// In Unicode, the long s, the dotless i and the Kelvin sign are case variants of S, I and k.
+func TestNames_IgnoreOnlyASCIICase(t *testing.T) {
+	const kelvin = "\u212a"
+
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			zRaNgE z 0 -1 WithScores => []
+			ZRANGE z 0 -1 WITHſCORES => -ERR syntax error
+			SORT l DEſC => -ERR syntax error
+			BITFIELD b OVERFLOW FAıL => -ERR Invalid OVERFLOW...
+			CLIENT KILL ſKIPME yes ID 99 => -ERR syntax error
+			CLIENT ` + kelvin + `ILL ID 99 => -ERR unknown subcommand...
+			` + kelvin + `EYS * => -ERR unknown command...
+			EVAL "return redis.call(ARGV[1], 'k')" 0 UNLIN` + kelvin + ` => -ERR Unknown Redis command...`)
+	})
+}

@@ -6,6 +6,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/ascii"
 )
 
 // Listing is a request for the names in a database that match a pattern.
@@ -42,7 +43,7 @@ func (l Listing) matches(key string) bool {
 }
 
 func (l Listing) includes(t collection.Type) bool {
-	return l.TypeName == nil || strings.EqualFold(*l.TypeName, t.String())
+	return l.TypeName == nil || ascii.EqualFold(*l.TypeName, t.String())
 }
 
 // List lists keys of the call's database. It sees the writes of the program and of those before it.

@@ -3,9 +3,9 @@ package scripting
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/lua"
 	"understudy.example/pkg/redis/resp"
@@ -147,7 +147,7 @@ func (i *interpreter) dispatch(args []string) resp.Reply {
 	case cmd.NoScript:
 		return resp.Errorf("This Redis command is not allowed from script")
 	case cmd.Run == nil:
-		return resp.Failuref(resp.CodeUnsupported, "%s is not supported inside scripts", strings.ToUpper(cmd.Name))
+		return resp.Failuref(resp.CodeUnsupported, "%s is not supported inside scripts", ascii.ToUpper(cmd.Name))
 	case i.outer.Command.ReadOnly && !cmd.ReadOnly:
 		return resp.Errorf("Write commands are not allowed from read-only scripts.")
 	}

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/lua"
@@ -160,14 +161,14 @@ func (r *Runner) Manage(args []string) resp.Reply {
 		}
 		return loaded.hash
 
-	case strings.EqualFold(args[1], "EXISTS") && len(args) > 2:
+	case ascii.EqualFold(args[1], "EXISTS") && len(args) > 2:
 		var found []resp.Reply
 		for _, hash := range args[2:] {
 			found = append(found, resp.BoolReply(r.cache.get(hash) != nil))
 		}
 		return found
 
-	case strings.EqualFold(args[1], "FLUSH"):
+	case ascii.EqualFold(args[1], "FLUSH"):
 		if len(args) > 2 && !commands.IsSubcommand(args[1:], "SYNC", 0) && !commands.IsSubcommand(args[1:], "ASYNC", 0) {
 			return resp.Errorf("SCRIPT FLUSH only support SYNC|ASYNC option")
 		}

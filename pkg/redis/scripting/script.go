@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/lua"
 	"understudy.example/pkg/redis/resp"
 )
@@ -62,7 +63,7 @@ func newScriptCache(limit int64) *scriptCache {
 func (c *scriptCache) get(hash string) *script {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s, _ := c.byHash.Get(strings.ToLower(hash))
+	s, _ := c.byHash.Get(ascii.ToLower(hash))
 	return s
 }
 
