@@ -88,7 +88,7 @@ func TestServe_LimitsHeaders(t *testing.T) {
 		many(maxHeaderFields - 1):                                  "404",
 		many(maxHeaderFields):                                      "404",
 		many(maxHeaderFields + 1):                                  "413",
-		many(1000):                                                 "400",
+		many(2*maxHeaderFields + 1):                                "431",
 	} {
 		conn, err := daemon.TCP().Dial(t.Context(), "tcp", address)
 		require.NoError(t, err)
