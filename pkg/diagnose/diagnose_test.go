@@ -237,7 +237,7 @@ func TestCheck_NamesReplacementGuideAfterLongSilence(t *testing.T) {
 
 		// Alerts omit a finding's detail, so the guide belongs in the next step.
 		step := Check(c, now).WithCode(NodeDown)[0].NextStep
-		require.Equal(t, want, strings.Contains(step, "disaster-recovery.md#replace-a-machine"), "%d ms: %s", ageMS, step)
+		require.Equal(t, want, strings.Contains(step, "disaster-recovery.md"), "%d ms: %s", ageMS, step)
 	}
 }
 
@@ -247,7 +247,7 @@ func TestCheck_NamesReplacementGuideForLostMachine(t *testing.T) {
 
 	for ageMS, want := range map[int64]string{
 		restart:     "Start the machine 10.0.0.2, or all its services",
-		restart + 1: "Start the machine 10.0.0.2, or if lost, see /usr/share/understudy/docs/disaster-recovery.md#replace-a-machine",
+		restart + 1: "Start the machine 10.0.0.2, or if lost, see /usr/share/understudy/docs/disaster-recovery.md",
 	} {
 		c := healthy()
 		addWitness(&c)
@@ -270,5 +270,5 @@ func TestCheck_IsolatedNodeDoesNotSuggestReplacingPeer(t *testing.T) {
 
 	problem := strings.Join(Check(c, now).WithCode(NodeDown).Problems(), "")
 	require.Contains(t, problem, "app2 is unresponsive")
-	require.NotContains(t, problem, "disaster-recovery.md#replace-a-machine")
+	require.NotContains(t, problem, "disaster-recovery.md")
 }

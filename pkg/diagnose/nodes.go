@@ -220,7 +220,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 }
 
 // replacementHint ends the next step for a machine that may be lost. It is terse because the path is long.
-const replacementHint = ", or if lost, see /usr/share/understudy/docs/disaster-recovery.md#replace-a-machine"
+const replacementHint = ", or if lost, see /usr/share/understudy/docs/disaster-recovery.md"
 
 // mayBeLost reports whether n has been unresponsive for longer than a restart takes. It is false in the status of a node
 // that reaches no monitor, because that node may itself be partitioned.
