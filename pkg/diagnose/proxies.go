@@ -63,7 +63,7 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 		}
 	case wire.ProxyMissing:
 		f.Summary = proxy + " is not installed"
-		f.NextStep = "Install it on " + hostname(n.Address) + " with its original flags, " +
+		f.NextStep = "Install it on " + hostname(n.Address) + " with its old flags, " +
 			"as in /usr/share/understudy/docs/disaster-recovery.md"
 
 		// Without these flags, the status would be healthy while the project runs a Redis of its own.

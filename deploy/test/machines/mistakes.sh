@@ -41,7 +41,7 @@ list_mistakes() {
   mistake disabled_proxy 'on app2 systemctl disable understudy-proxy@shop' 'proxy --install shop'
   mistake revoked_proxy 'succeeds app1 understudy user remove shop.app2' 'proxy --install shop'
   mistake forgotten_proxy 'rotate_secret app1' 'proxy --install shop'
-  mistake replaced_without_proxy 'replace_standby; set_webhook app2; on app2 systemctl restart understudy-monitor' 'original flags'
+  mistake replaced_without_proxy 'replace_standby; set_webhook app2; on app2 systemctl restart understudy-monitor' 'old flags'
 
   limit deleted_ca 'on app2 rm /etc/ssl/certs/store.pem' 'reads the trusted CA certificates only once'
   limit wrong_webhook "on app2 'sed -i s/:9100/:9101/ $etc/monitor.env; systemctl restart understudy-monitor'" "do not test the alert's destination"

@@ -211,7 +211,7 @@ func TestProxy_IsMissingOnlyIfInstalledElsewhere(t *testing.T) {
 
 		require.Equal(t, []wire.ProxyStatus{{Name: "shop", State: wire.ProxyMissing}}, s.NodeStatus("app2").Proxies)
 		require.Len(t, s.Problems(), 1)
-		require.Contains(t, s.Problems()[0], "original flags, as in /usr/share/understudy/docs/disaster-recovery.md")
+		require.Contains(t, s.Problems()[0], "old flags, as in /usr/share/understudy/docs/disaster-recovery.md")
 	})
 }
 
