@@ -2,13 +2,12 @@ package kv
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"unicode/utf8"
-
-	"encoding/json/jsontext"
 
 	"understudy.example/pkg/problem"
 )

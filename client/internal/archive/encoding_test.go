@@ -29,7 +29,7 @@ import (
 )
 
 func newKey(t *testing.T) *age.X25519Identity {
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateX25519Identity() //nolint:staticcheck // most users have such a key
 	require.NoError(t, err)
 	return key
 }

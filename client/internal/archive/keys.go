@@ -64,7 +64,7 @@ func (k *Keys) add(text string) bool {
 		recipient, identity = key.Recipient(), key
 	} else if key, err := age.ParseHybridIdentity(text); err == nil {
 		recipient, identity = key.Recipient(), key
-	} else if public, err := age.ParseRecipients(strings.NewReader(text)); err == nil {
+	} else if public, err := age.ParseRecipients(strings.NewReader(text)); err == nil { //nolint:staticcheck // for X25519
 		recipient = public[0]
 	} else {
 		return false

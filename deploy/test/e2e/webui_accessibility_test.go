@@ -30,7 +30,8 @@ const findViolations = `axe.run({ preload: false, resultTypes: ["violations"] })
 
 // findClipped is a script that returns the elements whose content is clipped or wider than the window. One-line
 // previews of values and long names contain an ellipsis by design, and the name of an open key scrolls.
-const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .value, .key.long *, #key-name, #data-breadcrumbs a, .proxy .name *, input, select)")]
+const findClipped = `[...document.querySelectorAll("body, body :not(.sr-only, .value, .key.long *, #key-name, " +
+	"#data-breadcrumbs a, .proxy .name *, input, select)")]
 	.filter((e) => e.checkVisibility() && (e === document.body || getComputedStyle(e).overflow !== "visible"))
 	.filter((e) => e.scrollHeight > e.clientHeight + 1 || e.scrollWidth > e.clientWidth + 1)
 	.map((e) => e.outerHTML.slice(0, 100))`
