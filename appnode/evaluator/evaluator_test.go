@@ -35,7 +35,7 @@ func newPrimary(t testing.TB) *primary {
 	p := &primary{TB: t, Map: fakemap.New("app1")}
 	p.node = NewNode(Options{Release: testRelease, Extend: func(table *commands.Table) {
 		run := func(*executor.Call) resp.Reply { panic("planted") }
-		table.Add("Tests", &commands.Entry{Command: executor.Command{Name: "panic", Arity: 1, Run: run}})
+		table.Add("Tests", &commands.Entry{Name: "panic", Arity: 1, Run: run})
 	}})
 	p.evaluator = p.node.NewEvaluator(zerolog.Nop(), func() { p.panics++ })
 
@@ -50,7 +50,7 @@ func newPrimary(t testing.TB) *primary {
 
 // newOffer returns an offer with a program for each command. Arguments are separated by spaces.
 func newOffer(connection, serial uint64, commands ...string) offer.Offer {
-	o := offer.Offer{Header: offer.Header{Release: testRelease, Connection: connection, Serial: serial}}
+	o := offer.Offer{Release: testRelease, Connection: connection, Serial: serial}
 	for _, command := range commands {
 		o.Programs = append(o.Programs, offer.Program{Calls: []offer.Call{{Args: strings.Fields(command)}}})
 	}

@@ -13,7 +13,7 @@ import (
 
 // Compiled code is many times larger than its text, and a queued request keeps it even after the cache has evicted it.
 func TestPrepare_LimitsMemoryOfPinnedScripts(t *testing.T) {
-	o := offer.Offer{Header: offer.Header{Release: "r"}}
+	o := offer.Offer{Release: "r"}
 	for i := range 16 {
 		o.Scripts = append(o.Scripts, fmt.Sprint("--", i, "\n", strings.Repeat("a=function()end ", 200)))
 	}

@@ -217,7 +217,7 @@ type state struct {
 
 // New returns the state machine for a newly started replica, which has no role until it applies a configuration.
 func New(limits Limits, mapID protocol.MapID, self protocol.ReplicaIncarnation, saved PersistentState) *Replica {
-	return &Replica{state: state{
+	return &Replica{
 		limits:     limits,
 		mapID:      mapID,
 		self:       self,
@@ -226,7 +226,7 @@ func New(limits Limits, mapID protocol.MapID, self protocol.ReplicaIncarnation, 
 		durable:    saved.Last.Seq,
 		commit:     saved.Commit,
 		boundaries: slices.Clone(saved.Boundaries),
-	}}
+	}
 }
 
 // ApplyConfig applies a configuration received from a monitor or another node, and reports whether it was accepted. Its

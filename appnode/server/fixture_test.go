@@ -30,7 +30,7 @@ func newTestNode(t *testing.T) *node {
 	fs := memdisk.New()
 	dir, err := datadir.Open(fs, "/node", rand.Reader)
 	require.NoError(t, err)
-	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs, WallClock: time.Now}, dir)
+	n := newNode(Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop(), Files: fs, WallClock: time.Now}, dir)
 	n.opts.Build.FeatureLevel = protocol.MaxSupportedLevel
 	require.NoError(t, n.open())
 	return n

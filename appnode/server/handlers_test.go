@@ -195,7 +195,7 @@ func TestServeMap_FetchesAllMapsOfPeer(t *testing.T) {
 	defer server.Close()
 	primary := wire.NodeInfo{Name: "app2", UUID: "u-app2", Address: server.Listener.Addr().String()}
 	assignment := &wire.Assignment{Nodes: []wire.NodeInfo{primary}}
-	peer.status = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{UUID: primary.UUID}}
+	peer.status = wire.Heartbeat{V: wire.Format, UUID: primary.UUID}
 	for id := range protocol.MapID(10) {
 		config := protocol.MapConfig{Map: id, Name: fmt.Sprint("m", id), Primary: protocol.ReplicaIncarnation{UUID: primary.UUID}}
 		assignment.Maps = append(assignment.Maps, config)

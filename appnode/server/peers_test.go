@@ -22,10 +22,10 @@ func nodeInfo(name string) wire.NodeInfo {
 }
 
 func newHeartbeat(name string, seq protocol.Seq) *wire.Heartbeat {
-	return &wire.Heartbeat{NodeReport: protocol.NodeReport{
+	return &wire.Heartbeat{
 		Name: name, State: protocol.StateStandby,
 		Maps: []protocol.MapReport{{Role: protocol.RoleStandby, Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: seq}}},
-	}}
+	}
 }
 
 func TestPeerWatcher_TracksReachability(t *testing.T) {
@@ -63,7 +63,7 @@ func TestPeerState_ComputesLagPerMap(t *testing.T) {
 	}
 	var peers []peerState
 	for _, reports := range [][]protocol.MapReport{at(900, 5), at(897, 4), at(900, 1)} {
-		peers = append(peers, peerState{heartbeat: &wire.Heartbeat{NodeReport: protocol.NodeReport{Maps: reports}}})
+		peers = append(peers, peerState{heartbeat: &wire.Heartbeat{Maps: reports}})
 	}
 	latest := latestPositions(at(900, 3), peers)
 	var got []any

@@ -42,9 +42,9 @@ func TestRelease_ConfirmationAppliesToOneConfig(t *testing.T) {
 			require.NoError(t, m.reconcile(t.Context()))
 			require.Same(t, lr, m.Get(lr.ID), "the registry alone must not cause a deletion")
 
-			primary := &wire.Heartbeat{NodeReport: protocol.NodeReport{
+			primary := &wire.Heartbeat{
 				UUID: "A", Maps: []protocol.MapReport{{Serving: true, Version: a.Maps[0].Version}},
-			}}
+			}
 			require.NoError(t, m.acceptConfirmation(lr, a, primary))
 			for _, member := range c.member {
 				assign(member)

@@ -133,9 +133,9 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 					}}
 					var stdout, stderr strings.Builder
 					s := framework.Session{
-						Process:     framework.Process{Stdout: &stdout, Stderr: &stderr},
-						GlobalFlags: framework.GlobalFlags{Timeout: timeout, Changed: map[string]bool{"timeout": true}},
-						Monitors:    inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
+						Stdout: &stdout, Stderr: &stderr,
+						Timeout: timeout, Changed: map[string]bool{"timeout": true},
+						Monitors: inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
 					}
 					cmd := &getStateCommand{replica: c.from, mapName: mapName}
 					err := cmd.Run(t.Context(), s)

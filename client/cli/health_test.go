@@ -152,9 +152,9 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 		f.on("GET /readyz", `{"ready":true}`)
 		var stdout strings.Builder
 		s := framework.Session{
-			Process:     framework.Process{Stdout: &stdout},
-			GlobalFlags: framework.GlobalFlags{Timeout: framework.DefaultTimeout},
-			Monitors:    inMemoryClient(t, f, framework.DefaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
+			Stdout:   &stdout,
+			Timeout:  framework.DefaultTimeout,
+			Monitors: inMemoryClient(t, f, framework.DefaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
 		args, err := parseLine("health")
 		require.NoError(t, err)

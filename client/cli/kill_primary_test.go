@@ -240,7 +240,7 @@ func TestKillPrimary_WaitsBrieflyForOtherMaps(t *testing.T) {
 				}
 
 				var output strings.Builder
-				s := framework.Session{Process: framework.Process{Stdout: &output, Stderr: &output}, GlobalFlags: framework.GlobalFlags{Timeout: 5 * time.Second}}
+				s := framework.Session{Stdout: &output, Stderr: &output, Timeout: 5 * time.Second}
 				s.Monitors = inMemoryClient(t, http.HandlerFunc(monitor), s.Timeout, s.Notify)
 
 				_, err := new(killPrimaryCommand).awaitStandbys(t.Context(), s)

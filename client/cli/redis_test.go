@@ -79,7 +79,7 @@ func TestRedis_SkipsVerificationOnlyOnRequest(t *testing.T) {
 func TestLogProgress_PrintsEveryFiveSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var stderr strings.Builder
-		report := framework.LogProgress(framework.Session{Process: framework.Process{Stderr: &stderr}})
+		report := framework.LogProgress(framework.Session{Stderr: &stderr})
 		for second := range 12 {
 			report(strconv.Itoa(second))
 			time.Sleep(time.Second)

@@ -18,7 +18,7 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 	f.on("DELETE /v1/users/ann", wire.UserResponse{Name: "ann", Unconfirmed: []string{"app2"}})
 	f.on("GET /v1/users", wire.Users{
 		Users: []wire.UserStatus{{
-			Name: "ann", Grants: []protocol.GrantStatus{{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "orders"}}}, Passwords: 1,
+			Name: "ann", Grants: []protocol.GrantStatus{{Permission: protocol.PermWrite, Map: "orders"}}, Passwords: 1,
 		}},
 	})
 	got := f.run(t, "user", "add", "ann", "--can", "write", "--map", "orders")
@@ -32,8 +32,8 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 
 func TestUser_PrintsAccessBeforeAndAfter(t *testing.T) {
 	grants := []protocol.GrantStatus{
-		{NamedGrant: protocol.NamedGrant{Permission: protocol.PermRead, Map: protocol.AllMaps}},
-		{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "orders"}, Deleted: true},
+		{Permission: protocol.PermRead, Map: protocol.AllMaps},
+		{Permission: protocol.PermWrite, Map: "orders", Deleted: true},
 	}
 	f := newFakeMonitor(t)
 	f.on("PUT /v1/users/ann/grants/*", wire.GrantResponse{After: grants[:1]})

@@ -138,10 +138,10 @@ func (d *Detector) Configure(cfg Config) { d.cfg = cfg }
 
 // Watch starts watching a new process under name. lastContact is its last heartbeat, or zero if there was none.
 func (d *Detector) Watch(name string, lastContact time.Time) {
-	d.nodes[name] = &node{Status: Status{
+	d.nodes[name] = &node{
 		LastContact: lastContact, LastHeartbeat: lastContact, FirstContact: lastContact, UpSince: lastContact,
 		IdleSince: maxTime(lastContact, d.startedAt),
-	}}
+	}
 }
 
 // Forget stops watching a node.

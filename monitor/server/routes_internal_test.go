@@ -122,10 +122,8 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 	defer s.Close()
 	hb := wire.Heartbeat{
 		V: wire.Format, PeerStatus: map[string]string{"app2": wire.PeerUp, "app3": wire.PeerUp},
-		NodeReport: protocol.NodeReport{
-			Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Incarnation: protocol.Incarnation{Count: 1, Nonce: "00c0ffee"},
-			Address: "127.0.0.1:9", Priority: 50, LastContactMS: map[string]int64{"app2": 12, "app3": 345},
-		},
+		Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Incarnation: protocol.Incarnation{Count: 1, Nonce: "00c0ffee"},
+		Address: "127.0.0.1:9", Priority: 50, LastContactMS: map[string]int64{"app2": 12, "app3": 345},
 	}
 	buffered := protocol.NodeReport{State: protocol.StateStandby}
 	var m heartbeat.Message

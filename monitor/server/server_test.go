@@ -113,7 +113,7 @@ func TestApplySettings_ReleasesDeletedMaps(t *testing.T) {
 	known := fakeStore{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
 	c := coordinator.New(coordinator.Options{Name: "m1", Store: known, Log: zerolog.Nop()})
 	m := &monitor{coordinator: c, requests: newRequestTotals(nil)}
-	m.newEndpoint(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
+	m.newEndpoint(Options{Name: "m1", Network: daemon.TCP()}, prometheus.NewRegistry())
 	ctx, cancel := context.WithCancel(t.Context())
 	defer func() {
 		cancel()

@@ -17,7 +17,7 @@ type fakePages struct {
 
 func (f *fakePages) read(_ context.Context, r *RangeRequest) (*RangeResult, error) {
 	f.requests = append(f.requests, *r)
-	res := &RangeResult{Header: Header{Node: "app1", Revision: 7}, Free: func() { f.freed++ }}
+	res := &RangeResult{Node: "app1", Revision: 7, Free: func() { f.freed++ }}
 	for i := range f.keys {
 		if key := strconv.Itoa(i); Covers(r.Key, r.End, key) {
 			res.More = len(res.Entries) == 3 || (r.Limit > 0 && len(res.Entries) == r.Limit)

@@ -95,9 +95,11 @@ func (m *Map) Expire(keys []string, next NextRecord, buf []byte) (Evaluation, []
 	m.applyExpiry(next.Position, next.Clock, due)
 	m.announced = next.Clock
 
-	eval := Evaluation{Recorded: true, IsExpiry: true, Revision: m.revision}
-	eval.Changed = len(due) > 0
-	eval.Steps = int64(len(due))*(m.searchSteps("")+changeSteps) + sizeSteps(len(buf)-start)
+	eval := Evaluation{
+		Recorded: true, IsExpiry: true, Revision: m.revision,
+		Changed: len(due) > 0,
+		Steps:   int64(len(due))*(m.searchSteps("")+changeSteps) + sizeSteps(len(buf)-start),
+	}
 	return eval, buf, nil
 }
 

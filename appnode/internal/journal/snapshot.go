@@ -190,7 +190,7 @@ func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open snapshot: %w", err)
 	}
-	f := &snapshotFile{decoder: decoder{r: file}, file: file}
+	f := &snapshotFile{r: file, file: file}
 	err = f.readHeader()
 	if err == nil && f.meta.Map != d.Map {
 		// The file is either corrupt or belongs to another map. Only the trailing checksum can distinguish the two.

@@ -405,7 +405,7 @@ func (l *lockState) trace() string {
 func exploreLock(t *testing.T, bounds lockBounds, disabledRule lockRule) (trace string, states, earlyExpiries int) {
 	events := slices.Concat(clientEvents(), primaryEvents(), epochEvents())
 	empty := store.NewMap().ReadView()
-	initial := &lockState{lockVars: lockVars{budget: bounds}, t: t, disabledRule: disabledRule}
+	initial := &lockState{budget: bounds, t: t, disabledRule: disabledRule}
 	initial.beginEpoch([]*store.ReadView{empty, empty}, nil)
 	queue := []*lockState{initial}
 	seen := map[lockKey]bool{}

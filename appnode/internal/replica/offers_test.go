@@ -17,7 +17,7 @@ import (
 func loop(n int) *kv.Txn {
 	script := fmt.Sprintf("for i = 1, %d do end", n)
 	o := offer.Offer{
-		Header:   offer.Header{Release: version.Build(), Connection: 1, Serial: 1, Scripts: []string{script}},
+		Release: version.Build(), Connection: 1, Serial: 1, Scripts: []string{script},
 		Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"evalsha", fmt.Sprintf("%x", sha1.Sum([]byte(script))), "0"}}}}},
 	}
 	return &kv.Txn{IsFirstAttempt: true, Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}

@@ -69,7 +69,7 @@ func TestBatch_CountsResultsOfPatches(t *testing.T) {
 		var results []<-chan outcome
 		for i := range 12 {
 			o := offer.Offer{
-				Header:   offer.Header{Release: version.Build(), Connection: uint64(1 + i), Serial: 1},
+				Release: version.Build(), Connection: uint64(1 + i), Serial: 1,
 				Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"setrange", "k", fmt.Sprint(i), "x"}}}}},
 			}
 			results = append(results, a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}))

@@ -325,7 +325,7 @@ func TestOverlap_RollbackReleasesMemory(t *testing.T) {
 // incr returns a request with one offer that increments the key n, and is chained unless it is its connection's first.
 func incr(serial uint64) *kv.Txn {
 	o := offer.Offer{
-		Header:   offer.Header{Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1},
+		Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1,
 		Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"incr", "n"}}}}},
 	}
 	return withID(kv.ID{Key: fmt.Sprint("incr", serial)}, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}})

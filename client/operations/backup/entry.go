@@ -19,7 +19,7 @@ type entry struct {
 
 // newEntry converts an entry and its TTL from a page that arrived at the given time.
 func newEntry(e *kv.Entry, ttl time.Duration, arrived time.Time) entry {
-	out := entry{BackupEntry: kv.BackupEntry{Entry: *e, TTL: ttl}}
+	out := entry{Entry: *e, TTL: ttl}
 	if out.hasDeadline() {
 		out.TTL = min(ttl+time.Millisecond, kv.MaxTTL) // The server rounds down.
 		out.expires = arrived.Add(out.TTL)

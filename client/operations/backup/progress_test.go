@@ -21,7 +21,7 @@ func TestBeginProgress_LeavesMapSlotsForRestore(t *testing.T) {
 		{protocol.MaxMaps - 1, false, true},
 		{protocol.MaxMaps, false, false},
 	} {
-		r := &restore{Target: Target{Replace: c.replace}, file: new(reader), existing: map[string]protocol.MapID{"m0": 1}}
+		r := &restore{Replace: c.replace, file: new(reader), existing: map[string]protocol.MapID{"m0": 1}}
 		for i := range c.maps {
 			r.file.Maps = append(r.file.Maps, fmt.Sprint("m", i))
 		}

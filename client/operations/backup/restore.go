@@ -240,7 +240,7 @@ func (r *restore) retainStagedKeys(ctx context.Context, name string, page *kv.Ra
 	if err := r.beginRetainedMap(ctx, name, page.Revision); err != nil {
 		return "", err
 	}
-	interrupted := &stage{Map: Map{Name: name}, cluster: r.Cluster, mapID: r.existing[name], restoreID: page.Details.Stage.ID}
+	interrupted := &stage{Name: name, cluster: r.Cluster, mapID: r.existing[name], restoreID: page.Details.Stage.ID}
 	err := r.retainOldKeys(ctx, interrupted)
 	return interrupted.RetainedMap, err
 }
@@ -428,7 +428,7 @@ func (r *restore) beginMap(ctx context.Context, name string, minRevision kv.Revi
 		return nil, fmt.Errorf("prepare map %s: %w", name, err)
 	}
 	restoreID := rand.Uint64() | 1 // 0 means no stage
-	return &stage{Map: Map{Name: name}, cluster: r.Cluster, mapID: resp.Map, restoreID: restoreID}, nil
+	return &stage{Name: name, cluster: r.Cluster, mapID: resp.Map, restoreID: restoreID}, nil
 }
 
 // retainedInfix forms the name of the map that retains previous keys, as in "orders-old-1".

@@ -77,7 +77,7 @@ func newSearches(s Selection) (searches []*search) {
 		return []*search{{Selection: s}}
 	}
 	for _, n := range s.Names {
-		searches = append(searches, &search{Selection: Selection{Database: s.Database, Names: []Name{n}}})
+		searches = append(searches, &search{Database: s.Database, Names: []Name{n}})
 	}
 	return searches
 }

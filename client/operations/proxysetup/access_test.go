@@ -20,8 +20,10 @@ func TestMachineUser_IsValidAndUnique(t *testing.T) {
 			h.write("/etc/understudy/node.env", "UNDERSTUDY_NAME="+node+"\n")
 			member, err := setup.ReadMembership(h)
 			require.NoError(t, err)
-			p := session{member: member}
-			p.Name = strings.Repeat("a", length)
+			p := session{
+				member: member,
+				Name:   strings.Repeat("a", length),
+			}
 
 			require.NoError(t, protocol.CheckUserName(p.machineUser()))
 			users[p.machineUser()] = true

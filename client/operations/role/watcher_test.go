@@ -18,9 +18,9 @@ func TestCheckNames_TrustsOnlyMonitorOnUnknownNode(t *testing.T) {
 			_ = json.NewEncoder(w).Encode(wire.Cluster{SourceNode: byNode, Cluster: "c1", Nodes: []wire.NodeStatus{{Name: "app1"}}})
 		}))
 		t.Cleanup(server.Close)
-		w := watcher{Options: Options{
+		w := watcher{
 			Node: "app3", Map: "default", Monitors: []string{server.Listener.Addr().String()}, HTTP: server.Client(),
-		}}
+		}
 		err := w.checkNames(t.Context())
 		require.Equal(t, isFinal, err != nil, "%q: %v", byNode, err)
 	}

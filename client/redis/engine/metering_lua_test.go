@@ -95,7 +95,7 @@ func meterLuaLibrary(m *meter) {
 	}
 
 	dataset{members: 100, prefix: "m"}.fill(m)
-	m.table.Add("Tests", &commands.Entry{Command: executor.Command{Name: "heap", Arity: 1, Run: liveHeapBytes}})
+	m.table.Add("Tests", &commands.Entry{Name: "heap", Arity: 1, Run: liveHeapBytes})
 
 	for _, words := range cases {
 		function, mustFail := strings.CutPrefix(words[0], "!")

@@ -36,13 +36,13 @@ type Program struct {
 
 // NewProgram returns the program for a single command or script. watched is the connection's, and may be nil.
 func NewProgram(call executor.Call, watched executor.WatchSet) *Program {
-	return &Program{Program: executor.Program{Calls: []executor.Call{call}, Watched: watched}}
+	return &Program{Calls: []executor.Call{call}, Watched: watched}
 }
 
 // NewTransaction returns the program for EXEC. Its reply is an array with that of each call, or [resp.NullArray] if a
 // key in watched has changed.
 func NewTransaction(calls []executor.Call, watched executor.WatchSet) *Program {
-	return &Program{Program: executor.Program{Calls: calls, IsTransaction: true, Watched: watched}}
+	return &Program{Calls: calls, IsTransaction: true, Watched: watched}
 }
 
 // Fail makes err the final reply of p, unless it has failed before.

@@ -130,7 +130,7 @@ func (c *Cache) Lookup(t *kv.Txn) *kv.TxnResult {
 	}
 
 	c.noteHit(s, uptime)
-	return &kv.TxnResult{Header: kv.Header{Revision: state.Revision}, Outcome: kv.Outcome{Succeeded: true, Ops: results}}
+	return &kv.TxnResult{Revision: state.Revision, Succeeded: true, Ops: results}
 }
 
 // Renew may be called after [Cache.Lookup] has missed, and reports whether another call may hit. If the keys of t are large

@@ -65,7 +65,7 @@ func (f *fixture) validFor(d time.Duration) {
 }
 
 func (f *fixture) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	res := &kv.TxnResult{Header: f.header, Outcome: kv.Outcome{Succeeded: true}}
+	res := &kv.TxnResult{Header: f.header, Succeeded: true}
 	for _, op := range t.Then {
 		result := kv.OpResult{Expiry: kv.Expiry{Deadline: f.deadline, Now: kv.Instant(f.uptime / ms)}}
 		if f.value != "" {

@@ -247,7 +247,7 @@ func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 	p := &printer{w: terminal}
 	fmt.Fprintln(terminal, "before")
 	for _, line := range []string{"one", "one", "two"} {
-		p.printRequests(&requeststats.Summary{Count: requeststats.Count{Requests: 1}, Headline: line})
+		p.printRequests(&requeststats.Summary{Requests: 1, Headline: line})
 	}
 	fmt.Fprintln(terminal, "event")
 	p.printRequests(nil)

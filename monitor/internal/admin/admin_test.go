@@ -115,8 +115,8 @@ func TestGrants_ReportAccessBeforeAndAfter(t *testing.T) {
 	f.requireRejected(problem.BadRequest, "not a valid map name", "PUT", path+"/%252A", `{"permission":"read"}`)
 	f.requireRejected(problem.BadRequest, "unknown field", "DELETE", path+"/default", `{"permission":"write"}`)
 
-	one := protocol.GrantStatus{NamedGrant: protocol.NamedGrant{Permission: protocol.PermWrite, Map: "default"}}
-	all := protocol.GrantStatus{NamedGrant: protocol.NamedGrant{Permission: protocol.PermRead, Map: protocol.AllMaps}}
+	one := protocol.GrantStatus{Permission: protocol.PermWrite, Map: "default"}
+	all := protocol.GrantStatus{Permission: protocol.PermRead, Map: protocol.AllMaps}
 	require.Equal(t, wire.GrantResponse{Name: "ann", Before: []protocol.GrantStatus{one}, After: []protocol.GrantStatus{all, one}},
 		mustDo[wire.GrantResponse](f, "PUT", path+"/*", `{"permission":"read"}`))
 	require.Equal(t, []protocol.GrantStatus{one}, mustDo[wire.GrantResponse](f, "DELETE", path+"/%2a", "").After)

@@ -241,7 +241,7 @@ func TestTransport_CloseWaitsForHeartbeatHandler(t *testing.T) {
 			close(handled)
 		})
 		go func() {
-			beat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 1}
+			beat := &raft.AppendEntriesRequest{Addr: []byte("a"), Term: 1}
 			_ = a.transport.AppendEntries("m2-b", b.transport.LocalAddr(), beat, new(raft.AppendEntriesResponse))
 		}()
 		<-started

@@ -127,7 +127,7 @@ func TestWitness_TransferElectsOneLeaderPerTerm(t *testing.T) {
 		repair := f.stallLog("m2")
 		defer repair()
 		id, address := raft.ServerID(m2.Store.id()), m2.Store.transport.LocalAddr()
-		req := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+		req := raft.TimeoutNowRequest{ProtocolVersion: raft.ProtocolVersionMax}
 		require.NoError(t, m1.Store.transport.TimeoutNow(id, address, &req, new(raft.TimeoutNowResponse)))
 		f.powerOff("m1")
 		m1 = f.startWithWitness("m1")

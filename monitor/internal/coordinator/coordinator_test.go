@@ -53,11 +53,9 @@ func TestCoordinator_HidesStateDuringReplay(t *testing.T) {
 	require.Zero(t, primary)
 	require.Empty(t, history)
 	assignment, err := c.Heartbeat(nil, &wire.Heartbeat{
-		V: wire.Format,
-		NodeReport: protocol.NodeReport{
-			Cluster: "c", Name: "app1", UUID: "u1",
-			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 32, Seq: 9}}},
-		},
+		V:       wire.Format,
+		Cluster: "c", Name: "app1", UUID: "u1",
+		Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 32, Seq: 9}}},
 	})
 	require.NoError(t, err, "the node must not be rejected as unknown")
 	require.Empty(t, assignment.Cluster)
@@ -194,8 +192,8 @@ func BenchmarkCluster(b *testing.B) {
 		name, id := fmt.Sprint("app", i), protocol.UUID(fmt.Sprint("u", i))
 		address := name + ":8081"
 		beats[i] = wire.Heartbeat{
-			V:          wire.Format,
-			NodeReport: protocol.NodeReport{Cluster: "c", Name: name, UUID: id, Incarnation: incarnation, Address: address},
+			V:       wire.Format,
+			Cluster: "c", Name: name, UUID: id, Incarnation: incarnation, Address: address,
 		}
 		store.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: id, Incarnation: incarnation, Address: address, Priority: 50}
 	}

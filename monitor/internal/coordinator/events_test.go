@@ -42,7 +42,7 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalRe
 	for i, version := range versions {
 		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
 	}
-	store := &versionOneStore{fakeStore: fakeStore{state: registryAt(1)}}
+	store := &versionOneStore{state: registryAt(1)}
 	c := New(Options{Store: store, Membership: fakeMembership{}, Config: failover.DefaultConfig(), Log: zerolog.Nop()})
 	c.start(t.Context())
 	defer c.timer.Stop()

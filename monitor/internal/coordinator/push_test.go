@@ -51,10 +51,11 @@ func (f *pushFixture) start(serve roundTrip) {
 
 // heartbeat returns a heartbeat in which the node reports replicas.
 func (f *pushFixture) heartbeat(replicas ...protocol.MapReport) *wire.Heartbeat {
-	return &wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{
+	return &wire.Heartbeat{
+		V:       wire.Format,
 		Cluster: "c", Name: f.node.Name, UUID: f.node.UUID, Incarnation: f.node.Incarnation, Address: f.node.Address,
 		Maps: replicas,
-	}}
+	}
 }
 
 // response returns the node's response to a push or probe.

@@ -28,7 +28,7 @@ type timeline struct {
 	events    []string // such as "unhealthy@60"
 }
 
-func newTimeline() *timeline { return &timeline{debouncer: debouncer{hooks: []string{hookWebhook}}} }
+func newTimeline() *timeline { return &timeline{hooks: []string{hookWebhook}} }
 
 func (l *timeline) pass(seconds int, findings ...diagnose.Finding) {
 	for range seconds {

@@ -97,7 +97,7 @@ func (s leaseService) lookUpOrRenew(ctx context.Context, id int64, r kv.LeaseReq
 		}
 	}
 	rev, err := s.currentRevision(ctx)
-	return &kv.LeaseResult{Header: kv.Header{Revision: rev}}, err
+	return &kv.LeaseResult{Revision: rev}, err
 }
 
 // LeaseTimeToLive implements [pb.LeaseServer]. A missing lease is reported with TTL -1.

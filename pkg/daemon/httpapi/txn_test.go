@@ -62,7 +62,7 @@ func TestDeletePrefix(t *testing.T) {
 type truncatedService struct{ kv.Service }
 
 func (truncatedService) Txn(context.Context, *kv.Txn) (*kv.TxnResult, error) {
-	return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Truncated: true}, Duplicate: true}, nil
+	return &kv.TxnResult{Succeeded: true, Truncated: true, Duplicate: true}, nil
 }
 
 func TestDeletePrefix_OmitsTruncatedCount(t *testing.T) {

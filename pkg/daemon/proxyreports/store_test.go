@@ -15,7 +15,7 @@ import (
 )
 
 func reportOf(user string, runID int, at time.Time) report {
-	return report{ProxyReport: wire.ProxyReport{RunID: uint64(runID), Traffic: wire.ProxyTraffic{Port: uint16(runID)}}, user: user, at: at}
+	return report{RunID: uint64(runID), Traffic: wire.ProxyTraffic{Port: uint16(runID)}, user: user, at: at}
 }
 
 func TestStore_IsBounded(t *testing.T) {

@@ -76,10 +76,10 @@ func TestData_PaginatesList(t *testing.T) {
 	}
 	require.Equal(t, Data{
 		Node: "app2", Revision: 103, CanWrite: true, Delimiter: "/", Breadcrumbs: []Breadcrumb{{"a/", "a/"}},
-		Rows: []Row{{Key: "a/101", Name: "101", Value: Value{Revision: 103, Excerpt: Excerpt{Size: 1, Text: "v"}}}},
+		Rows: []Row{{Key: "a/101", Name: "101", Revision: 103, Size: 1, Text: "v"}},
 	}, readData(t, m, "prefix=a/&after=a/100"))
 	require.Empty(t, readData(t, m, "prefix=a/&after=z").Rows)
-	require.Equal(t, []Row{{Key: "base64:_wA", Name: "base64:_wA", Value: Value{Revision: 2, Excerpt: Excerpt{Size: 2, Text: "fe 01", Binary: true}}}},
+	require.Equal(t, []Row{{Key: "base64:_wA", Name: "base64:_wA", Revision: 2, Size: 2, Text: "fe 01", Binary: true}},
 		readData(t, m, "prefix=base64:_w").Rows)
 	for query, status := range map[string]int{
 		"map=none": 404, "map=default&key=base64:!": 400, "map=default&delimiter=ab": 400,

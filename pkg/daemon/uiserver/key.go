@@ -120,7 +120,7 @@ func (r staleReader) addHistory(ctx context.Context, k *Key, e *kv.Entry) {
 // newValue returns e's value as text, truncated to limit bytes.
 func newValue(e *kv.Entry, limit int) Value {
 	if summary := collection.Summarize(e.Key, e.Value); summary != nil {
-		return Value{Revision: e.Mod, Excerpt: Excerpt{Size: summary.Bytes, Text: summary.String()}, Collection: summary}
+		return Value{Revision: e.Mod, Size: summary.Bytes, Text: summary.String(), Collection: summary}
 	}
 
 	hexLimit := min(limit/3, maxHexBytes) // Each byte takes two digits and a space.

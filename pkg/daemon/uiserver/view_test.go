@@ -455,6 +455,6 @@ func TestStatus_ShowsProxiesOfReadableMaps(t *testing.T) {
 	require.Equal(t, want, NewStatus("m1", c, AllPermissions()).Proxies)
 
 	onlyShop := Permissions{Map: func(id protocol.MapID) bool { return id == 2 }}
-	want = []webui.MapProxy{{ProxyActivity: wire.ProxyActivity{Map: "shop", Traffic: traffic}}}
+	want = []webui.MapProxy{{Map: "shop", Traffic: traffic}}
 	require.Equal(t, want, NewStatus("m1", c, onlyShop).Proxies)
 }

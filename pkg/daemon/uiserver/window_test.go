@@ -56,6 +56,6 @@ func TestWindow_RejectsBadQuery(t *testing.T) {
 		require.Equal(t, http.StatusBadRequest, status, query)
 	}
 
-	_, body := request(windowParams(&Key{Value: Value{Revision: revision - 1}, ReadAt: revision}, 0))
+	_, body := request(windowParams(&Key{Revision: revision - 1, ReadAt: revision}, 0))
 	require.Contains(t, body, "the key has changed")
 }

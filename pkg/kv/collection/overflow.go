@@ -38,8 +38,8 @@ func (l *link) part(i int) link {
 
 	remaining := l.bytes - entryOverhead - int64(i)*partBytes
 	return link{
-		summary: summary{count: 1, bytes: entryOverhead + min(remaining, partBytes)},
-		page:    PageName{Batch: l.page.Batch, Index: l.page.Index + uint32(i)},
+		count: 1, bytes: entryOverhead + min(remaining, partBytes),
+		page: PageName{Batch: l.page.Batch, Index: l.page.Index + uint32(i)},
 	}
 }
 

@@ -231,18 +231,18 @@ func parseSet(args []string, now time.Time) (r setRequest) {
 func parseSetWithTTL(name string, unit timeUnit) setParser {
 	return func(args []string, now time.Time) setRequest {
 		expiry := unit.parsePositiveExpiry(name, args[2], now)
-		return setRequest{options: options{hasExpiry: true}, value: args[3], expiry: expiry}
+		return setRequest{hasExpiry: true, value: args[3], expiry: expiry}
 	}
 }
 
 // SETNX key value
 func parseSetnx(args []string, _ time.Time) setRequest {
-	return setRequest{options: options{ifAbsent: true}, value: args[2], returnsApplied: true}
+	return setRequest{ifAbsent: true, value: args[2], returnsApplied: true}
 }
 
 // GETSET key value
 func parseGetset(args []string, _ time.Time) setRequest {
-	return setRequest{options: options{returnsOld: true}, value: args[2]}
+	return setRequest{returnsOld: true, value: args[2]}
 }
 
 func setCommand(name string, arity int, parse setParser) executor.Command {

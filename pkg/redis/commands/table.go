@@ -67,7 +67,7 @@ func (e *Entry) IsSupported() bool { return e.Category != "" }
 func NewTable(host Host, log zerolog.Logger) *Table {
 	t := &Table{entries: map[string]*Entry{}, unknown: Declare(UnknownName, 0), module: Declare(moduleCommandName, 0)}
 	for name := range strings.FieldsSeq(unsupportedCommands) {
-		t.entries[name] = &Entry{Command: executor.Command{Name: name}, isMissing: true}
+		t.entries[name] = &Entry{Name: name, isMissing: true}
 	}
 	for name := range strings.FieldsSeq(probeCommands + laterCommands) {
 		t.entries[name] = Declare(name, 0)
@@ -96,7 +96,7 @@ func NewTable(host Host, log zerolog.Logger) *Table {
 
 // Declare returns an entry without a function, for a command that the caller executes itself.
 func Declare(name string, arity int) *Entry {
-	return &Entry{Command: executor.Command{Name: name, Arity: arity}}
+	return &Entry{Name: name, Arity: arity}
 }
 
 // Add adds a supported command to a category.

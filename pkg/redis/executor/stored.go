@@ -46,7 +46,7 @@ type Origin uint8
 
 // NewStored returns the state of a key that exists. expiry is zero for a permanent one.
 func NewStored(key string, entry *kv.Entry, expiry kv.Expiry) Stored {
-	s := Stored{Observation: Observation{Exists: true, Version: Version{entry.Mod, expiry.Deadline}}}
+	s := Stored{Exists: true, Version: Version{entry.Mod, expiry.Deadline}}
 	s.Encoded = entry.Value
 	s.Value, s.DecodeErr = collection.Decode(key, entry.Value)
 	if expiry.Deadline != 0 {

@@ -17,10 +17,8 @@ import (
 const testRelease = "1.2.3"
 
 var sampleOffer = Offer{
-	Header: Header{
-		Release: testRelease, Connection: math.MaxUint64, Serial: 7, IsChained: true, ExpectsSuccessor: true,
-		StaleSubscribers: 5, Scripts: []string{"return 1"},
-	},
+	Release: testRelease, Connection: math.MaxUint64, Serial: 7, IsChained: true, ExpectsSuccessor: true,
+	StaleSubscribers: 5, Scripts: []string{"return 1"},
 	Programs: []Program{
 		{Calls: []Call{{Database: 15, Args: []string{"LPUSH", "k", ""}}}},
 		{
@@ -34,26 +32,24 @@ var sampleOffer = Offer{
 var sampleResults = []Result{
 	{},
 	{
-		Result: executor.Result{
-			Reply: []resp.Reply{
-				nil,
-				resp.NullArray{},
-				int64(-1), resp.Double(math.Inf(-1)), "job", resp.ReplyOK, resp.Errorf("no"), resp.BigNumber("1"),
-				resp.Verbatim{Format: "txt", Text: "t"},
-				resp.MapReply{"k", "v"},
-				resp.SetReply{"a"},
-				resp.PairsReply{"a", "b"},
-				resp.NestedMapReply{"k", int64(1)},
-			},
-			Lookups: executor.Lookups{Hits: 1, Misses: 2},
-			Pops:    true,
-			PutBack: &executor.PutBack{
-				Args: []string{"lpush", "queue", "job"}, Database: 2, Expiry: executor.Expiry{TTL: 1, UnixMilli: 2, Deadline: 3}, PoppedAt: time.UnixMicro(9),
-			},
-			Wait:  &executor.Wait{Keys: []string{"k"}, Type: collection.TypeStream, Revision: 8, Timeout: time.Second, Args: []string{"a"}, Group: new("")},
-			Polls: []executor.Poll{{Database: 1, Key: "s", Group: "g", Consumer: "c"}},
-			Logs:  []executor.LogLine{{Level: zerolog.WarnLevel, Text: "hello"}},
+		Reply: []resp.Reply{
+			nil,
+			resp.NullArray{},
+			int64(-1), resp.Double(math.Inf(-1)), "job", resp.ReplyOK, resp.Errorf("no"), resp.BigNumber("1"),
+			resp.Verbatim{Format: "txt", Text: "t"},
+			resp.MapReply{"k", "v"},
+			resp.SetReply{"a"},
+			resp.PairsReply{"a", "b"},
+			resp.NestedMapReply{"k", int64(1)},
 		},
+		Lookups: executor.Lookups{Hits: 1, Misses: 2},
+		Pops:    true,
+		PutBack: &executor.PutBack{
+			Args: []string{"lpush", "queue", "job"}, Database: 2, Expiry: executor.Expiry{TTL: 1, UnixMilli: 2, Deadline: 3}, PoppedAt: time.UnixMicro(9),
+		},
+		Wait:    &executor.Wait{Keys: []string{"k"}, Type: collection.TypeStream, Revision: 8, Timeout: time.Second, Args: []string{"a"}, Group: new("")},
+		Polls:   []executor.Poll{{Database: 1, Key: "s", Group: "g", Consumer: "c"}},
+		Logs:    []executor.LogLine{{Level: zerolog.WarnLevel, Text: "hello"}},
 		Change:  executor.SizeChange{Removed: 1, Added: 2, ShortensList: true, StoresString: true},
 		Elapsed: time.Millisecond,
 		Slowest: 1,
@@ -86,7 +82,7 @@ func TestOffer_RoundTrips(t *testing.T) {
 
 func TestOffer_HasLimits(t *testing.T) {
 	accepts := func(scripts []string, args ...string) bool {
-		o := Offer{Header: Header{Scripts: scripts}, Programs: []Program{{Calls: []Call{{Args: args}}}}}
+		o := Offer{Scripts: scripts, Programs: []Program{{Calls: []Call{{Args: args}}}}}
 		_, err := Decode(o.Encode(), "")
 		return err == nil
 	}
@@ -123,7 +119,7 @@ func TestVerdict_OfAnotherReleaseDeclines(t *testing.T) {
 func TestVerdict_ContainsOnlyDecodableResults(t *testing.T) {
 	var reply resp.Reply
 	for depth := 1; depth <= maxReplyDepth+1; depth++ {
-		b, ok := new(VerdictBuilder).With(&Result{Result: executor.Result{Reply: reply}})
+		b, ok := new(VerdictBuilder).With(&Result{Reply: reply})
 		require.Equal(t, depth <= maxReplyDepth, ok)
 		if ok {
 			_, err := DecodeVerdict(b.Finish(Complete), 1)

@@ -51,7 +51,7 @@ func auditDeletion(t *testing.T, key, end string, deleted int) string {
 	t.Helper()
 	var out strings.Builder
 	outcome := kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: deleted}}}
-	res := &kv.TxnResult{Header: kv.Header{Revision: 8}, Outcome: outcome}
+	res := &kv.TxnResult{Revision: 8, Outcome: outcome}
 
 	u := &Users{Log: zerolog.New(&out)}
 	u.AuditTxn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: key, End: end}}}, res, nil)
@@ -85,7 +85,7 @@ func auditInShop(t *testing.T, txn *kv.Txn) string {
 	outcome := kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}
 
 	u := &Users{Log: zerolog.New(&out), MapName: func(kv.MapID) string { return "shop" }}
-	u.AuditTxn(t.Context(), txn, &kv.TxnResult{Header: kv.Header{Revision: 8}, Outcome: outcome}, nil)
+	u.AuditTxn(t.Context(), txn, &kv.TxnResult{Revision: 8, Outcome: outcome}, nil)
 	return out.String()
 }
 
@@ -120,7 +120,7 @@ func TestAuditTxn_IgnoresOnlyGenuineEvictions(t *testing.T) {
 
 func TestAuditTxn_OrdinaryWriteDoesNotAllocate(t *testing.T) {
 	u, ctx := &Users{Log: zerolog.New(new(strings.Builder))}, t.Context()
-	txn, res := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}}, &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true}}
+	txn, res := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}}, &kv.TxnResult{Succeeded: true}
 	require.Zero(t, testing.AllocsPerRun(10, func() { u.AuditTxn(ctx, txn, res, nil) }))
 }
 

@@ -26,7 +26,7 @@ type slowDisk struct{ kv.Service }
 
 // Txn implements [kv.Service].
 func (slowDisk) Txn(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
-	return &kv.TxnResult{Header: kv.Header{Seq: 1}}, sleep(ctx, 200*time.Millisecond)
+	return &kv.TxnResult{Seq: 1}, sleep(ctx, 200*time.Millisecond)
 }
 
 // Three times as many goroutines as the quota allows keep writing for longer than the request timeout. Initially there

@@ -485,7 +485,7 @@ func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	defer s.mu.Unlock()
 	s.expireSessions()
 	if len(t.If)+len(t.Then) == 0 {
-		return &kv.TxnResult{Header: kv.Header{Node: node}}, nil
+		return &kv.TxnResult{Node: node}, nil
 	}
 	if t.ID.Key != "" {
 		res, ok := s.keys[t.ID.Key]
@@ -531,7 +531,7 @@ func (s *fakeStore) apply(node string, t *kv.Txn) kv.TxnResult {
 			out.Ops = append(out.Ops, kv.OpResult{Lease: kv.Lease{ID: kv.LeaseID(7 + i), TTL: op.TTL, Remaining: op.TTL}})
 		}
 	}
-	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest}, Outcome: out}
+	return kv.TxnResult{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest, Outcome: out}
 }
 
 // expireSessions expires the sessions that have been idle for ten minutes.

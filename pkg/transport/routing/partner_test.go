@@ -114,7 +114,7 @@ func TestNewRoute_AnnouncesPartnerOnlyForPair(t *testing.T) {
 func TestCachedTxn_NeverGoesBack(t *testing.T) {
 	withPartner(t, func(t *testing.T, f *fixture) {
 		accepts := func(revision kv.Revision) bool {
-			lookup := func(*kv.Txn) *kv.TxnResult { return &kv.TxnResult{Header: kv.Header{Revision: revision}} }
+			lookup := func(*kv.Txn) *kv.TxnResult { return &kv.TxnResult{Revision: revision} }
 			return f.CachedTxn(&kv.Txn{AllowReadLease: true}, lookup) != nil
 		}
 

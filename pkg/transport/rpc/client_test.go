@@ -37,7 +37,7 @@ func TestCall_RoundTripsMessages(t *testing.T) {
 			Map: 1, ID: kv.ID{Key: "mine"}, If: []kv.Cond{kv.Absent("a")},
 			Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: "1", Prev: true}}, Else: []kv.Op{{Kind: kv.OpRange, Key: "a", End: "b", Limit: 3}},
 		}
-		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Replicas: 2, Duplicate: true}
+		done := &kv.TxnResult{Header: header, Ops: []kv.OpResult{{Entries: entries, More: true}}, Replicas: 2, Duplicate: true}
 		f.service.txn = func(_ context.Context, got *kv.Txn) (*kv.TxnResult, error) {
 			require.Equal(t, txn, got)
 			return done, nil
@@ -122,7 +122,7 @@ func TestResponse_HandlesExactMultipleOfPartSize(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		extra := 0
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
-			return &kv.TxnResult{Header: kv.Header{Node: pattern(extra)}}, nil
+			return &kv.TxnResult{Node: pattern(extra)}, nil
 		}
 		for _, parts := range []int{1, 2, 5} {
 			for extra = parts*maxPart - 12; extra < parts*maxPart+2; extra++ {
@@ -157,7 +157,7 @@ func TestTxn_EnforcesSizeLimit(t *testing.T) {
 func TestForward_SelectsService(t *testing.T) {
 	namedService := func(name string) *fakeService {
 		return &fakeService{txn: func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
-			return &kv.TxnResult{Header: kv.Header{Node: name}}, nil
+			return &kv.TxnResult{Node: name}, nil
 		}}
 	}
 	server := NewServer(Services{
@@ -435,7 +435,7 @@ func TestClient_ClassifiesConnectionLossAtEveryStage(t *testing.T) {
 }
 
 func TestClient_ReportsTruncatedResponseAsLost(t *testing.T) {
-	response := okFrame(frameLast, 1, string(kv.AppendResult(nil, &kv.TxnResult{Header: kv.Header{Node: "app1"}})))
+	response := okFrame(frameLast, 1, string(kv.AppendResult(nil, &kv.TxnResult{Node: "app1"})))
 	for n := range response {
 		withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
 			readCallNumber(in)

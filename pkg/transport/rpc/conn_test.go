@@ -74,7 +74,7 @@ func TestKeepalive_DetectsUnresponsiveClient(t *testing.T) {
 func TestKeepalive_DetectsStuckClient(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
-			return &kv.TxnResult{Header: kv.Header{Node: pattern(maxPart - 1000)}}, nil
+			return &kv.TxnResult{Node: pattern(maxPart - 1000)}, nil
 		}
 		p, text := f.dialRaw(), encodedTxn(&kv.Txn{})
 		for i := range uint64(100) {

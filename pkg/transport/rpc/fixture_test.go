@@ -154,7 +154,7 @@ func (s *fakeService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
 	if s.txn != nil {
 		return s.txn(ctx, t)
 	}
-	res := &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Ops: make([]kv.OpResult, len(t.Then))}}
+	res := &kv.TxnResult{Succeeded: true, Ops: make([]kv.OpResult, len(t.Then))}
 	for i, op := range t.Then {
 		res.Ops[i].Entries = []*kv.Entry{{Key: op.Key, Value: op.Value, Version: 1}}
 	}
@@ -245,7 +245,7 @@ func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, e
 		last, _ := strconv.Atoi(r.Key[:8])
 		at = last + 1
 	}
-	res := &kv.RangeResult{Header: kv.Header{Node: "app1", Revision: 7, Seq: 9}}
+	res := &kv.RangeResult{Node: "app1", Revision: 7, Seq: 9}
 	for size := 0; at < s.entries && (size == 0 || size+s.size <= kv.PageBytes); size += s.size {
 		res.Entries = append(res.Entries, seriesEntry(at, s.size))
 		at++

@@ -151,7 +151,7 @@ func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 	withMembers(t, func(t *testing.T, f *fixture, userCtx func(string) context.Context) {
 		f.options.Forward = true // forwarded calls use the most memory
 		response := func(ops, entries, size int) *kv.TxnResult {
-			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
+			res := &kv.TxnResult{Ops: make([]kv.OpResult, ops)}
 			for i := range entries {
 				res.Ops[0].Entries = append(res.Ops[0].Entries, &kv.Entry{Key: strconv.Itoa(i), Value: pattern(size)})
 			}

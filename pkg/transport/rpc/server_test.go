@@ -143,7 +143,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 		}, func(t *testing.T, f *fixture) {
 			f.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 				require.Contains(t, []string{"ann", "root"}, access.UserFromContext(ctx))
-				return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}}, nil // a long response
+				return &kv.TxnResult{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}, nil // a long response
 			}
 			put := func(user string) problem.Code {
 				ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), node), user)

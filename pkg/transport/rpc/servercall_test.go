@@ -188,7 +188,7 @@ func (f *fixture) serveLargeValues(size, times int) {
 	}
 	f.service.read = (&series{entries: times, size: size}).read
 	f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
-		return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries}}}}, nil
+		return &kv.TxnResult{Ops: []kv.OpResult{{Entries: entries}}}, nil
 	}
 }
 

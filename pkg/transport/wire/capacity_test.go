@@ -26,8 +26,10 @@ func TestMapSize_ReportsTightestLimit(t *testing.T) {
 		"tight max-bytes": {600, []Budget{primary}, Capacity{Limit: 600, Used: 100, Cached: 30}},
 		"loose max-bytes": {601, []Budget{primary}, primary.Capacity},
 	} {
-		hb := Heartbeat{Budgets: test.budgets}
-		hb.Maps = []protocol.MapReport{{Map: 1, Bytes: 100, CachedBytes: 30, MaxBytes: test.maxBytes}}
+		hb := Heartbeat{
+			Budgets: test.budgets,
+			Maps:    []protocol.MapReport{{Map: 1, Bytes: 100, CachedBytes: 30, MaxBytes: test.maxBytes}},
+		}
 
 		size := hb.MapSize(protocol.MapConfig{Map: 1, Members: []protocol.UUID{"a", "b"}})
 		require.Equal(t, test.want, size.Capacity, name)

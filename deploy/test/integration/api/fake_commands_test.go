@@ -38,7 +38,7 @@ func fixedCommands(d time.Duration, code int) *fakeCommands {
 func (c *fakeCommands) start(deadline time.Time, env ...string) (program.Run, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := &commandRun{runRecord: runRecord{env: map[string]string{}, startedAt: time.Now()}, parent: c, done: make(chan int, 1)}
+	r := &commandRun{env: map[string]string{}, startedAt: time.Now(), parent: c, done: make(chan int, 1)}
 	for _, pair := range env {
 		name, value, _ := strings.Cut(pair, "=")
 		r.env[strings.TrimPrefix(name, "UNDERSTUDY_")] = value

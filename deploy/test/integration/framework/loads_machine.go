@@ -31,7 +31,7 @@ func (c Clients) StartLoadAt(m Machine) *MachineLoad {
 // StartLoadThrough starts one client per address.
 func (c Clients) StartLoadThrough(addresses ...string) *MachineLoad {
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &MachineLoad{Load: Load{Cancel: cancel}}
+	l := &MachineLoad{Cancel: cancel}
 	first, interval := c.Ledger.Total(), ScaledInterval(c.LoadInterval)
 	for _, addr := range addresses {
 		l.Wg.Go(func() {

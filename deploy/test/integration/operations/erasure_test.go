@@ -40,11 +40,13 @@ func TestErasure_RemovesDeletedDataFromBothNodes(t *testing.T) {
 	framework.SkipInShortSuite(t)
 
 	// Use the snapshot interval and history of a node with 1 GiB, or step 2 alone would displace the journal.
-	o := framework.PairOptions{Map: "shop"}
-	o.Node = func(_ string, o *appnode.Options) {
-		o.SnapshotBytes = appnode.DefaultOptions().SnapshotBytes
-		o.HistoryBytes = 62 << 20
-		o.RewriteInterval = rewriteInterval
+	o := framework.PairOptions{
+		Map: "shop",
+		Node: func(_ string, o *appnode.Options) {
+			o.SnapshotBytes = appnode.DefaultOptions().SnapshotBytes
+			o.HistoryBytes = 62 << 20
+			o.RewriteInterval = rewriteInterval
+		},
 	}
 
 	framework.WithProxiedPair(t, o, func(t *testing.T, p *framework.ProxiedPair) {

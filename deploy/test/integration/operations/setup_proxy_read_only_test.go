@@ -23,7 +23,7 @@ func TestSetupProxy_KeepsProxyReadOnly(t *testing.T) {
 		login.Proxy = secure.LocalProxy{Port: 7379, Password: framework.ProxyPassword}
 		newReadOnlyPassword := func() (password string) {
 			require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathUsers+"/shop", nil))
-			user := wire.NewUser{UserRequest: wire.UserRequest{Name: "shop", Permission: protocol.PermRead, Map: "shop"}}
+			user := wire.NewUser{Name: "shop", Permission: protocol.PermRead, Map: "shop"}
 			password, user.PasswordHash = access.NewPassword("shop")
 			require.NoError(t, one.callMonitor(http.MethodPost, wire.PathUsers, user))
 			return password

@@ -279,7 +279,7 @@ func startChain(c offerCluster) (next func() (offer.Reason, error)) {
 	next = func() (offer.Reason, error) {
 		serial++
 		o := offer.Offer{
-			Header:   offer.Header{Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1},
+			Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1,
 			Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"INCR", "n"}}}}},
 		}
 		txn := &kv.Txn{Map: protocol.DefaultMap, Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}

@@ -31,7 +31,7 @@ import (
 
 // shopPair describes an encrypted cluster in which the application has its own map and login.
 func shopPair() framework.PairOptions {
-	return framework.PairOptions{Options: framework.Options{Secret: true}, Map: "shop"}
+	return framework.PairOptions{Secret: true, Map: "shop"}
 }
 
 // requireCached repeats a read until p serves it from its cache, and returns the reply, which must never change.

@@ -216,7 +216,7 @@ func TestReadLease_DelaysCloneAtSameAddress(t *testing.T) {
 // The standby cannot learn of the revocation from the monitor, so the primary must stop granting it read leases.
 func TestReadLease_RevocationIsPrompt(t *testing.T) {
 	t.Parallel()
-	framework.WithProxiedPair(t, framework.PairOptions{Options: framework.Options{Secret: true}}, func(t *testing.T, p *framework.ProxiedPair) {
+	framework.WithProxiedPair(t, framework.PairOptions{Secret: true}, func(t *testing.T, p *framework.ProxiedPair) {
 		c := p.RedisAt(p.Standby)
 		p.PartitionMachineFrom(p.Standby, framework.MonitorName)
 		time.Sleep(time.Second)

@@ -26,10 +26,10 @@ func NewEthernet() (*Ethernet, error) {
 	e := &Ethernet{hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
 	for number := 0; e.bridge == nil; number++ {
 		// Without a fixed MAC address, a bridge changes its address as ports are added and removed.
-		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
+		bridge := &netlink.Bridge{
 			Name:         "switch" + strconv.Itoa(number),
 			HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1},
-		}}
+		}
 		if err := netlink.LinkAdd(bridge); err == nil {
 			e.bridge = bridge
 		} else if !errors.Is(err, unix.EEXIST) {
@@ -100,7 +100,7 @@ func (h *Host) buildEthernet(port string) error {
 	if err := netlink.LinkAdd(veth); err != nil {
 		return err
 	}
-	return errors.Join(configure(veth, h.address), netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+	return errors.Join(configure(veth, h.address), netlink.LinkSetUp(&netlink.Device{Name: "lo"}))
 }
 
 // Close removes the network. All processes on its hosts must have exited.

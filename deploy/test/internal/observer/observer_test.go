@@ -20,10 +20,10 @@ func registry(leader, cluster string, epoch protocol.Epoch, version protocol.Ver
 }
 
 func node(uuid protocol.UUID, incarnation uint64, epoch protocol.Epoch, commit protocol.Seq, serving bool) wire.Heartbeat {
-	return wire.Heartbeat{NodeReport: protocol.NodeReport{
+	return wire.Heartbeat{
 		Name: string(uuid), UUID: uuid, Incarnation: protocol.Incarnation{Count: incarnation, Nonce: "n"},
 		Maps: []protocol.MapReport{{Epoch: epoch, Commit: protocol.Position{Epoch: 1, Seq: commit}, Serving: serving}},
-	}}
+	}
 }
 
 func TestObserver_AcceptsValidHistory(t *testing.T) {

@@ -63,7 +63,7 @@ func New(nextProbeID func() uint64) *Controller {
 
 // Defer stores a node's report until the monitor has a registry.
 func (c *Controller) Defer(report protocol.NodeReport, now time.Time) {
-	c.claims[report.Name] = &claim{Process: Process{Report: report, LastContact: now}}
+	c.claims[report.Name] = &claim{Report: report, LastContact: now}
 }
 
 // CheckCluster rejects a process that belongs to another cluster, or that could cause two clusters to form.

@@ -13,11 +13,12 @@ import (
 // survivors returns the evidence of two nodes that know each other and have lost their registry. b is one record ahead.
 func survivors() []NodeEvidence {
 	node := func(name, other string, seq protocol.Seq) NodeEvidence {
-		return NodeEvidence{Running: true, NodeReport: protocol.NodeReport{
+		return NodeEvidence{
+			Running: true,
 			Cluster: "lost", Name: name, UUID: protocol.UUID(name + "1"), Address: name + ":1",
 			KnownPeers: map[string]protocol.UUID{other: protocol.UUID(other + "1")},
 			Maps:       []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: seq}}},
-		}}
+		}
 	}
 	return []NodeEvidence{node("a", "b", 100), node("b", "a", 101)}
 }
