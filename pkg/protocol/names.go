@@ -63,11 +63,10 @@ func CheckAddress(address string) error {
 }
 
 func isAddress(address string) bool {
-	colon := strings.LastIndexByte(address, ':')
-	if colon < 0 {
+	host, port, found := strings.CutLast(address, ":")
+	if !found {
 		return false
 	}
-	host, port := address[:colon], address[colon+1:]
 	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
 		host = strings.ReplaceAll(host[1:len(host)-1], ":", ".")
 	}
