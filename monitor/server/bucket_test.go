@@ -17,7 +17,7 @@ import (
 func TestRun_TestsBucketAndExits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, store := memnet.New(1), fakebucket.New()
-		defer time.Sleep(time.Second) // net/http lingers after a request whose body was cut off
+		defer time.Sleep(time.Second) // net/http lingers after a request whose body was truncated
 		defer network.Close()
 		defer store.Close()
 		ln, err := network.Host("store").Listen(t.Context(), "store:80")

@@ -49,7 +49,7 @@ func run(t *testing.T, name string, fn func(t *testing.T, f *fixture)) {
 	t.Run(name, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := &fixture{t: t, net: memnet.New(1), store: fakebucket.New()}
-			defer time.Sleep(time.Second) // net/http lingers after a request whose body was cut off
+			defer time.Sleep(time.Second) // net/http lingers after a request whose body was truncated
 			defer f.net.Close()
 			defer f.store.Close()
 			certificate := newCertificate(t)

@@ -166,7 +166,7 @@ func (c *Cluster) stop() {
 	}
 	c.HTTP.Close()
 	c.Net.Close()
-	time.Sleep(time.Second) // net/http lingers after a request whose body was cut off
+	time.Sleep(time.Second) // net/http lingers after a request whose body was truncated
 }
 
 // ReplicationFactor returns the configured number of replicas.

@@ -57,7 +57,7 @@ func withBucketSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv, o
 		t.Cleanup(func() {
 			s.store.Close()
 			_ = server.Config.Close() // Errors from its connections are irrelevant.
-			time.Sleep(time.Second)   // net/http lingers after a request whose body was cut off
+			time.Sleep(time.Second)   // net/http lingers after a request whose body was truncated
 		})
 		one, two := s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 		one.write("key", fakebucket.Key)
