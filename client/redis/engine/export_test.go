@@ -62,7 +62,7 @@ func (e *Engine) MayLock() bool { return e.mayLock() }
 
 func (e *Engine) SetMaxSteps(steps int64) { e.maxSteps = steps }
 
-func (e *Engine) SetYield(yield func()) { e.merger.yield = yield }
+func (e *Engine) SetYield(yield func(isBusy bool)) { e.merger.yield = yield }
 
 func (e *Engine) WatchedKeys() int {
 	e.waiters.mu.Lock()

@@ -89,7 +89,7 @@ func TestJointPops_OvertakeNoWaiterOfAnotherKey(t *testing.T) {
 			}
 			return nil
 		})
-		f.Engine.SetYield(func() {})
+		f.Engine.SetYield(func(bool) {})
 		f.AddProxy(0).Connect().Do("MULTI", "RPUSH urgent job", "RPUSH q 0 1", "EXEC")
 
 		require.Equal(f.T, `["urgent" "job"]`, older.Read())

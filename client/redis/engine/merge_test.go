@@ -24,7 +24,7 @@ const mergeLatency = time.Millisecond
 // mergeEagerly makes merging independent of the scheduler.
 func mergeEagerly(f *redistest.Fixture) {
 	f.SetLatency(mergeLatency)
-	f.Engine.SetYield(func() { time.Sleep(time.Microsecond) })
+	f.Engine.SetYield(func(bool) { time.Sleep(time.Microsecond) })
 }
 
 // sendTogether sends each command on its own connection while another request is in flight.
