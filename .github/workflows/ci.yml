@@ -42,6 +42,9 @@ jobs:
           cache-dependency-path: |
             go.sum
             deploy/go.sum
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26" # for the web UI's linter
       # With CI set, a test fails if its third-party program is missing, and these targets install none.
       - run: env -u CI make ${{ matrix.target }}
       - name: Check that generated files are current
