@@ -4,7 +4,7 @@
 //   - resync measures what clients observe while an empty node catches up.
 //   - maps measures how long it takes to fail over many maps.
 //   - sessions measures a map with millions of expiring keys.
-//   - pair measures Redis commands on two machines with a delayed link.
+//   - pair measures Redis commands and job queues on two machines with a delayed link.
 package main
 
 import (
@@ -28,7 +28,7 @@ const usage = `bench starts a cluster and benchmarks it:
   bench resync    resynchronizes an empty node under load and reports the impact on writers
   bench maps      creates many maps, kills a node, and reports when all its maps accept writes again
   bench sessions  fills a map with expiring keys, kills the primary, and reports memory and pauses
-  bench pair      latency or throughput of Redis commands on two machines with a delayed link, compared with one Redis
+  bench pair      Redis commands or job queues on two machines with a delayed link, compared with one Redis
 
 Run bench SUBCOMMAND -help to list the flags.
 `

@@ -45,11 +45,15 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	duration := fs.Duration("duration", 20*time.Second, "total length of the measurements")
 	other := fs.String("other", "", "`directory` with the binaries of another build to compare")
 	throughput := fs.Bool("throughput", false, "measure the write throughput of 32 callers instead of the latency of one")
+	jobs := fs.Bool("jobs", false, "measure the job rates of BullMQ, Sidekiq and Celery instead, which must be installed")
 	if err := settings.parse(fs, args); err != nil {
 		return err
 	}
 	if *roundTrip <= 0 || *duration <= 0 || settings.nodes != 2 {
 		return fmt.Errorf("%w: -round-trip and -duration must be positive, and -nodes 2", errUsage)
+	}
+	if *jobs && (*throughput || fs.Changed("duration")) {
+		return fmt.Errorf("%w: -jobs cannot be combined with -throughput or -duration", errUsage)
 	}
 	if notIsolated != nil {
 		return notIsolated
@@ -72,6 +76,13 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	measured, err := machines.setRoundTrip(ctx, *roundTrip)
 	if err != nil {
 		return err
+	}
+	if *jobs {
+		rows, err := measureJobs(ctx, machines.stores)
+		if err != nil {
+			return err
+		}
+		return jobsResult{RoundTripMS: measured.Seconds() * 1000, Rows: rows}.print(stdout, settings.format)
 	}
 	if *throughput {
 		rows, err := measureThroughput(ctx, machines.stores, *duration)

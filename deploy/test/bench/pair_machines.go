@@ -20,11 +20,24 @@ import (
 // redisClient sends one command on its connection, and returns the reply if it is a string.
 type redisClient func(args ...string) (string, error)
 
+// makeDurable makes a real Redis fsync every write.
+func (c redisClient) makeDurable() error {
+	if _, err := c("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always"); err != nil {
+		return fmt.Errorf("make Redis durable: %w", err)
+	}
+	return nil
+}
+
 // pairStore is a store under test, with a client on each machine.
 type pairStore struct {
-	name    string
-	clients [2]redisClient
-	dial    func(ctx context.Context, machine int) (net.Conn, error) // opens a further connection
+	name      string
+	hosts     [2]*netns.Host
+	addresses [2]string // at which each host reaches the store
+	clients   [2]redisClient
+}
+
+func (s pairStore) dial(ctx context.Context, machine int) (net.Conn, error) {
+	return s.hosts[machine].Dial(ctx, "tcp", s.addresses[machine])
 }
 
 // machinePair is two network namespaces, A and B, which share this host's processors and disk.
@@ -146,10 +159,7 @@ func (m *machinePair) addStore(ctx context.Context, name string, addresses [2]st
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 
-	store := pairStore{name: name}
-	store.dial = func(ctx context.Context, machine int) (net.Conn, error) {
-		return m.hosts[machine].Dial(ctx, "tcp", addresses[machine])
-	}
+	store := pairStore{name: name, hosts: m.hosts, addresses: addresses}
 	for i := range m.hosts {
 		conn, err := store.dial(ctx, i)
 		for err != nil && wake.Sleep(ctx, retryInterval) == nil {

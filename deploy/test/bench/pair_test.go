@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,4 +26,11 @@ func TestPairWorkload_ReportsMedianByStoreAndMachine(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, [][2]time.Duration{{1, 2}, {3, 4}}, medians)
 	})
+}
+
+func TestPair_RejectsFlagsThatJobsWouldIgnore(t *testing.T) {
+	notIsolated := errors.New("no namespaces")
+	require.ErrorIs(t, runPair(t.Context(), []string{"-jobs"}, io.Discard, notIsolated), notIsolated)
+	require.ErrorIs(t, runPair(t.Context(), []string{"-jobs", "-throughput"}, io.Discard, notIsolated), errUsage)
+	require.ErrorIs(t, runPair(t.Context(), []string{"-jobs", "-duration", "1s"}, io.Discard, notIsolated), errUsage)
 }

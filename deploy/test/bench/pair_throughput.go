@@ -69,8 +69,8 @@ func throughputWorkloads(limiter string) []throughputWorkload {
 
 // measureThroughput runs all workloads, and compares each store with the first. That is Redis, which is made durable.
 func measureThroughput(ctx context.Context, stores []pairStore, duration time.Duration) (rows []throughputRow, _ error) {
-	if _, err := stores[0].clients[0]("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always"); err != nil {
-		return nil, fmt.Errorf("make Redis durable: %w", err)
+	if err := stores[0].clients[0].makeDurable(); err != nil {
+		return nil, err
 	}
 	limiter, err := prepareStores(stores)
 	if err != nil {
