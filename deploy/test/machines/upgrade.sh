@@ -25,8 +25,30 @@ keep_counting() {
   while on "$1" test -e counting; do ask "$1" "$url" -r 50 -i 0.01 incr count >>"$work/counted"; done
 }
 
-# old_pair upgrades the installation of docs/replace-redis.md, and rolls it back. Neither may send an alert. It pauses
-# between the machines, because a mixed cluster must stay quiet too.
+# finalize_beside_old_proxy finalizes the upgrade while both machines, and a host with a proxy of the previous release,
+# increment the same counter.
+finalize_beside_old_proxy() {
+  local m counter counters=()
+  new_machine web 6 $old_version
+  on app1 cat shop.login | on web 'umask 077; cat >shop.login'
+  succeeds web understudy proxy --install --login shop.login --map shop
+  for m in app1 app2 web; do
+    on $m touch counting
+    keep_counting $m &
+    counters+=($!)
+  done
+
+  sleep 5
+  expect 'upgrade finalized' app1 understudy cluster finish-upgrade
+  sleep $alert_delay
+
+  for m in app1 app2 web; do on $m rm counting; done
+  for counter in "${counters[@]}"; do wait "$counter" || fail "a command failed"; done
+  sort -n "$work/counted" | cmp - <(seq "$(ask web "$(url_of web)" get count)") || fail "an increment was lost or repeated"
+}
+
+# old_pair upgrades the installation of docs/replace-redis.md, rolls it back, upgrades it again and finalizes that. No step
+# may send an alert. It pauses between the machines, because a mixed cluster must stay quiet too.
 old_pair() {
   local m to
   step "set up $old_version with a hook and the application's proxies"
@@ -38,7 +60,7 @@ old_pair() {
     await_pair
   done
 
-  for to in $version $old_version; do
+  for to in $version $old_version $version; do
     for m in app1 app2; do
       step "install $to on $m"
       under_load library change_pair_version $m $to
@@ -49,6 +71,11 @@ old_pair() {
     done
     for m in app1 app2; do succeeds $m systemctl start understudy-backup; done
   done
+
+  step "finalize the upgrade beside a proxy of $old_version"
+  under_load library finalize_beside_old_proxy
+  check_alerts 0 0
+  expect '^healthy' app1 understudy health
 
   step "the hook works, so its silence counts"
   succeeds app2 systemctl stop understudy-node
