@@ -6,14 +6,19 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"runtime"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
 // parentNSEnv is the environment variable that passes the parent's network namespace to the re-executed process.
 const parentNSEnv = "ISOLATED_FROM"
+
+// stopTimeout is how long the re-executed process may take to exit after an interrupt.
+const stopTimeout = 30 * time.Second
 
 func start(enabled bool, run func(unavailable error) int) int {
 	parentNS, err := currentNetNS()
@@ -49,12 +54,20 @@ func reexec(parentNS string, run func(unavailable error) int) int {
 	// The child is killed when the thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd := exec.CommandContext(context.Background(), "/proc/self/exe", os.Args[1:]...)
+
+	// Exiting on an interrupt would kill the child before it has stopped its own programs.
+	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	cmd := exec.CommandContext(interrupted, "/proc/self/exe", os.Args[1:]...)
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	cmd.WaitDelay = stopTimeout
+
 	cmd.Args[0] = os.Args[0]
 	cmd.Env = append(os.Environ(), parentNSEnv+"="+parentNS)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = namespaceAttr()
 	if err := cmd.Start(); err != nil {
+		stop()
 		return run(fmt.Errorf("this system does not allow uid %d to create network and mount namespaces: %w", os.Getuid(), err))
 	}
 	if err := cmd.Wait(); err != nil && cmd.ProcessState.ExitCode() < 0 {

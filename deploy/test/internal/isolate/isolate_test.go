@@ -6,6 +6,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -37,6 +38,8 @@ func childMain(parentNS string) int {
 	return Main(enabled, func(err error) int {
 		currentNS, _ := currentNetNS() // "" matches no namespace
 		switch {
+		case err == nil && os.Getenv("INTERRUPT") != "":
+			return interruptParent()
 		case err == nil && currentNS != parentNS:
 			return codeIsolated
 		case err != nil && currentNS == parentNS:
@@ -46,9 +49,21 @@ func childMain(parentNS string) int {
 	})
 }
 
+// interruptParent returns once the parent has forwarded the interrupt.
+func interruptParent() int {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	if err := syscall.Kill(os.Getppid(), syscall.SIGINT); err != nil {
+		return codeBroken
+	}
+	<-ctx.Done()
+	return codeInterrupted
+}
+
 const (
 	codeIsolated = 10 + iota
 	codeAsBefore
+	codeInterrupted
 	codeBroken
 )
 
@@ -74,6 +89,11 @@ func requireNamespaces(t *testing.T) {
 func TestIsolation_EntersNewNamespace(t *testing.T) {
 	requireNamespaces(t)
 	require.Equal(t, codeIsolated, run(t, "WANTED=1"))
+}
+
+func TestIsolation_LetsChildCleanUpAfterInterrupt(t *testing.T) {
+	requireNamespaces(t)
+	require.Equal(t, codeInterrupted, run(t, "WANTED=1", "INTERRUPT=1"))
 }
 
 func TestIsolation_CanBeDisabled(t *testing.T) {
