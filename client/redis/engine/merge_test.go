@@ -59,6 +59,28 @@ func TestMerger_GivesEachConnectionItsReply(t *testing.T) {
 	})
 }
 
+// Reads are quick, so only a write is worth the delay.
+func TestMerger_YieldsProcessorOnlyForWritesOfBusyProxy(t *testing.T) {
+	for command, want := range map[string][]bool{"INCR ": {false, true, true}, "GET ": {false, false, false}} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			f.Connect().Do("SET", "level", "known")
+			f.SetLatency(mergeLatency)
+			yields := make(chan bool, len(want))
+			f.Engine.SetYield(func(isBusy bool) { yields <- isBusy })
+
+			// Each command finds the earlier ones in flight. The first is alone, and does not yield at all.
+			var replies []<-chan string
+			for i := range len(want) + 1 {
+				replies = append(replies, f.Connect().DoAsync(fmt.Sprint(command, i)))
+				synctest.Wait()
+			}
+			joinReplies(replies)
+			require.Len(f.T, yields, len(want))
+			require.Equal(f.T, want, []bool{<-yields, <-yields, <-yields}, command)
+		})
+	}
+}
+
 func TestMerger_LimitsRequest(t *testing.T) {
 	for count, commits := range map[int]int64{engine.MaxMergedOps: 1, engine.MaxMergedOps + 1: 2} {
 		redistest.Run(t, func(f *redistest.Fixture) {

@@ -2,5 +2,5 @@
 
 package engine
 
-// yieldProcessor does nothing, because Go can make that system call only on Linux.
+// yieldProcessor does nothing, because the gain has been measured only on Linux.
 func yieldProcessor() {}
