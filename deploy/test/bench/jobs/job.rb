@@ -3,6 +3,7 @@ require "sidekiq"
 
 def count = File.write("count", ".", mode: "a")
 
+Redis.silence_deprecations = true if defined?(Redis)
 Sidekiq.configure_server do |config|
   config.logger.level = Logger::WARN
   config.on(:startup) { count }
