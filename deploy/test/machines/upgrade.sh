@@ -45,6 +45,12 @@ finalize_beside_old_proxy() {
   for m in app1 app2 web; do on $m rm counting; done
   for counter in "${counters[@]}"; do wait "$counter" || fail "a command failed"; done
   sort -n "$work/counted" | cmp - <(seq "$(ask web "$(url_of web)" get count)") || fail "an increment was lost or repeated"
+
+  # The proxies have run since before the upgrade was finalized.
+  for m in app1 app2; do
+    ask $m "$(url_of $m)" rpush jobs $m >/dev/null
+    expect '^understudy_proxy_redis_offers_total.*verdict="ran"\} [1-9]' $m "curl -sS -m 15 $(url_of $m | sed s,redis://,http://app,)/metrics"
+  done
 }
 
 # old_pair upgrades the installation of docs/replace-redis.md, rolls it back, upgrades it again and finalizes that. No step
