@@ -56,7 +56,7 @@ finalize_beside_old_proxy() {
 # old_pair upgrades the installation of docs/replace-redis.md, rolls it back, upgrades it again and finalizes that. No step
 # may send an alert. It pauses between the machines, because a mixed cluster must stay quiet too.
 old_pair() {
-  local m to
+  local m to verdict
   step "set up $old_version with a hook and the application's proxies"
   version=$old_version set_up_alerts upgrade
   : >"$work/counted"
@@ -72,8 +72,11 @@ old_pair() {
       under_load library change_pair_version $m $to
       sleep $alert_delay
       check_alerts 0 0
-      expect '^healthy' app1 understudy health
-      expect '^healthy' app2 understudy health
+
+      # Only the versions differ until the second machine follows.
+      if [ $m = app1 ]; then verdict='^warning: some processes run an older version'; else verdict='^healthy'; fi
+      expect "$verdict" app1 understudy health
+      expect "$verdict" app2 understudy health
     done
     for m in app1 app2; do succeeds $m systemctl start understudy-backup; done
   done
