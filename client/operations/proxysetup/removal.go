@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/wire"
@@ -125,7 +126,10 @@ func (p *session) deleteFiles(ctx context.Context) error {
 		return err
 	}
 
-	names := []string{p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker()}
+	configDir := proxyunit.ConfigRoot + string(p.instance)
+	names := []string{
+		p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker(), envfile.TranslationDir(configDir),
+	}
 	address := proxyunit.Installed(systemd.Root(p.machine.Root()))[p.instance].Address
 	if info, err := os.Lstat(p.changes.Path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
 		names = append(names, address)
@@ -143,7 +147,7 @@ func (p *session) deleteFiles(ctx context.Context) error {
 	if err := p.changes.Systemctl(ctx, "daemon-reload"); err != nil {
 		return err
 	}
-	return removeTree(p.changes.Path(proxyunit.ConfigRoot + string(p.instance)))
+	return removeTree(p.changes.Path(configDir))
 }
 
 // removeTree removes name and its contents, if it exists. It removes links without following them.

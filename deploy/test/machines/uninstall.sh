@@ -27,6 +27,7 @@ uninstall() {
 
   step "after only a purge, init revives the cluster"
   purge m1
+  succeeds m1 test ! -e /run/understudy-settings/etc/understudy
   install m1 "$version"
   expect 'reviving the earlier cluster.*To start afresh' m1 understudy init
   token m1 | succeeds m1 understudy join --name app1

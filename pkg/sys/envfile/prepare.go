@@ -32,6 +32,10 @@ func Main(args []string, check Check, stderr io.Writer) int {
 // unit runs as root.
 const runDir = "/run/understudy-settings"
 
+// TranslationDir returns the directory in which [Prepare] puts the translations of the files in dir. Whoever deletes those
+// files must delete it too, because they can contain secrets.
+func TranslationDir(dir string) string { return filepath.Join(runDir, dir) }
+
 // maxReportedLines keeps a [Report] small enough for every heartbeat.
 const maxReportedLines = 5
 
@@ -78,7 +82,7 @@ func Prepare(root systemd.Root, file string, check Check, log io.Writer) error {
 	}
 
 	target := root.Path(filepath.Join(runDir, file))
-	if err := makePublicDirs(root, filepath.Dir(filepath.Join(runDir, file))); err != nil {
+	if err := makePublicDirs(root, TranslationDir(filepath.Dir(file))); err != nil {
 		return err
 	}
 	return errors.Join(
@@ -149,8 +153,7 @@ func makePublicDirs(root systemd.Root, dir string) error {
 
 const reportSuffix = ".report"
 
-// FirstReport returns a report of this machine that has lines, or nil. It skips files that have been deleted since, such as
-// that of a removed proxy.
+// FirstReport returns a report of this machine that has lines, or nil. It skips files that have been deleted since.
 func FirstReport(root systemd.Root) (first *Report) {
 	_ = filepath.WalkDir(root.Path(runDir), func(name string, _ fs.DirEntry, _ error) error {
 		if !strings.HasSuffix(name, reportSuffix) {
