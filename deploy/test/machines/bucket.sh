@@ -79,7 +79,7 @@ replace_machine() {
   power_off app1
   new_bucket_machine app1 4
   token app2 | expect "$fault_tolerant" app1 understudy join --replace
-  grep -q 'alerts and backups: see .*replace-machine.md' "$work/last" || fail "join does not name the remaining steps"
+  grep -q 'alerts and backups: see .*#replace-a-machine' "$work/last" || fail "join does not name the remaining steps"
   await_pair
 }
 
