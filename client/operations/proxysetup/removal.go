@@ -128,7 +128,8 @@ func (p *session) deleteFiles(ctx context.Context) error {
 
 	configDir := proxyunit.ConfigRoot + string(p.instance)
 	names := []string{
-		p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker(), envfile.TranslationDir(configDir),
+		p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker(),
+		envfile.TranslationDir(configDir),
 	}
 	address := proxyunit.Installed(systemd.Root(p.machine.Root()))[p.instance].Address
 	if info, err := os.Lstat(p.changes.Path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
