@@ -126,12 +126,13 @@ func (p *session) deleteFiles(ctx context.Context) error {
 		return err
 	}
 
-	configDir := proxyunit.ConfigRoot + string(p.instance)
-	names := []string{
-		p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker(),
-		envfile.TranslationDir(configDir),
+	root, configDir := systemd.Root(p.machine.Root()), proxyunit.ConfigRoot+string(p.instance)
+	if err := envfile.Forget(root, configDir); err != nil {
+		return err
 	}
-	address := proxyunit.Installed(systemd.Root(p.machine.Root()))[p.instance].Address
+
+	names := []string{p.instance.StateDir(), p.instance.PrivateDir(), p.instance.RelayDir(), p.installMarker()}
+	address := proxyunit.Installed(root)[p.instance].Address
 	if info, err := os.Lstat(p.changes.Path(address)); err == nil && info.Mode()&fs.ModeSocket != 0 {
 		names = append(names, address)
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/envfile"
+	"understudy.example/pkg/sys/systemd"
 )
 
 const (
@@ -25,7 +27,7 @@ const (
 )
 
 // Leave removes the machine's node and monitor from their cluster, stops them, and archives their files so that the
-// machine can join again. It deletes nothing, and can be rerun after an interruption.
+// machine can join again. It deletes none of them, and can be rerun after an interruption.
 func Leave(ctx context.Context, m host.Machine, o Options, out io.Writer) error {
 	s, err := lockMachine(m, kindNode, out)
 	if err != nil {
@@ -91,6 +93,9 @@ func (s *session) archive(ctx context.Context, name string) error {
 		}
 		if host.Exists(s.machine.Root(), dir+"/"+name) {
 			s.Printf("the %s's data is now in %s/%s", kind, dir, name)
+		}
+		if err := envfile.Forget(systemd.Root(s.machine.Root()), settingsFile(kind)); err != nil {
+			return err
 		}
 	}
 	for _, file := range []string{

@@ -3,12 +3,15 @@ package setup
 import (
 	"context"
 	"io"
+	"io/fs"
 	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/envfile"
+	"understudy.example/pkg/sys/systemd"
 )
 
 // bareMachine has only files. It runs no programs, and reports that they succeeded.
@@ -30,4 +33,20 @@ func TestLeave_KeepsDataInsideItsDirectory(t *testing.T) {
 
 	require.ErrorContains(t, s.archive(t.Context(), archivePrefix+"1"), "move the data")
 	require.NoFileExists(t, m.root+"/etc/cron.d/job")
+}
+
+// The backup's settings stay in place, and so does their translation.
+func TestLeave_DeletesTranslationsOfArchivedSettings(t *testing.T) {
+	m := bareMachine{root: t.TempDir()}
+	s := &session{machine: m, Out: io.Discard, changes: changes{host.Changes{Machine: m}}}
+	require.NoError(t, s.changes.WriteFile(leavingFile, archivePrefix+"1", 0o600))
+	for _, file := range []string{settingsFile(kindNode), settingsFile(kindMonitor), "/etc/understudy/backup.env"} {
+		require.NoError(t, envfile.Prepare(systemd.Root(m.root), file, envfile.Check{}, io.Discard))
+	}
+
+	require.NoError(t, s.archive(t.Context(), archivePrefix+"1"))
+
+	remaining, err := fs.Glob(os.DirFS(m.root+"/run/understudy-settings/etc/understudy"), "*")
+	require.NoError(t, err)
+	require.Equal(t, []string{"backup.env", "backup.env.report"}, remaining)
 }

@@ -32,10 +32,6 @@ func Main(args []string, check Check, stderr io.Writer) int {
 // unit runs as root.
 const runDir = "/run/understudy-settings"
 
-// TranslationDir returns the directory in which [Prepare] puts the translations of the files in dir. Whoever deletes those
-// files must delete it too, because they can contain secrets.
-func TranslationDir(dir string) string { return filepath.Join(runDir, dir) }
-
 // maxReportedLines keeps a [Report] small enough for every heartbeat.
 const maxReportedLines = 5
 
@@ -82,7 +78,7 @@ func Prepare(root systemd.Root, file string, check Check, log io.Writer) error {
 	}
 
 	target := root.Path(filepath.Join(runDir, file))
-	if err := makePublicDirs(root, TranslationDir(filepath.Dir(file))); err != nil {
+	if err := makePublicDirs(root, filepath.Dir(filepath.Join(runDir, file))); err != nil {
 		return err
 	}
 	return errors.Join(
@@ -90,6 +86,13 @@ func Prepare(root systemd.Root, file string, check Check, log io.Writer) error {
 		os.WriteFile(target+reportSuffix, reportText, 0o600),
 		os.Chmod(target+reportSuffix, 0o644), //nolint:gosec // the daemons read it, and it has no values
 	)
+}
+
+// Forget deletes what [Prepare] has written for a file, or for the files in a directory. Whoever removes a settings file
+// must call it, because the translation can contain secrets, and units would still read it.
+func Forget(root systemd.Root, name string) error {
+	target := root.Path(filepath.Join(runDir, name))
+	return errors.Join(os.RemoveAll(target), os.RemoveAll(target+reportSuffix))
 }
 
 // upperCaseName matches the variables that have no other spelling, unlike https_proxy.

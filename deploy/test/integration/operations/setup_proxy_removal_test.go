@@ -1,6 +1,8 @@
 package operations
 
 import (
+	"io"
+	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -12,6 +14,9 @@ import (
 
 	"understudy.example/client/operations/proxysetup"
 	"understudy.example/deploy/test/integration/framework"
+	"understudy.example/pkg/sys/envfile"
+	"understudy.example/pkg/sys/proxyunit"
+	"understudy.example/pkg/sys/systemd"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
@@ -60,6 +65,21 @@ func TestRemoveProxy_ResumesAfterKill(t *testing.T) {
 
 		_, err := one.remove()
 		require.ErrorContains(t, err, "Installed proxies: none")
+	})
+}
+
+func TestRemoveProxy_DeletesOnlyItsOwnTranslation(t *testing.T) {
+	withProxyMachines(t, func(t *testing.T, _, one, _ proxyMachine) {
+		one.mustInstall(proxysetup.Options{})
+		for _, instance := range []proxyunit.Instance{"shop", "shop2"} {
+			require.NoError(t, envfile.Prepare(systemd.Root(one.root), instance.ConfigFile("proxy.env"), envfile.Check{}, io.Discard))
+		}
+
+		one.mustRemove()
+
+		remaining, err := fs.Glob(os.DirFS(one.root+"/run/understudy-settings"+proxyunit.ConfigRoot), "*")
+		require.NoError(t, err)
+		require.Equal(t, []string{"shop2"}, remaining)
 	})
 }
 
