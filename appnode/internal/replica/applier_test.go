@@ -102,7 +102,7 @@ func TestApplier_BoundsWorkUnderLock(t *testing.T) {
 // A few megabytes of patches can take many seconds to apply, and a failover would have to wait for that.
 func TestApplier_BoundsPendingWork(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		p := newPatcher(a, 1000)
+		p := newPatcher(a, 500) // Larger values would fill the history, and its compaction would take a position too.
 		f.requireSameState(a, b)
 
 		records := b.replica.records
@@ -110,20 +110,18 @@ func TestApplier_BoundsPendingWork(t *testing.T) {
 		records.job = new(applyJob) // never completes
 		core.unlock()
 
+		before := b.seq()
 		for range maxPendingLargeTxns + 5 {
 			a.withEpoch(func(e *primaryEpoch) { e.stepsSinceLarge = batchSteps }) // as after some patches of large values
 			require.NoError(t, (<-a.sendAsync(p.next())).err)
 		}
+		require.Equal(t, before+maxPendingLargeTxns, b.seq())
 		require.Equal(t, []string{"a"}, f.registry.inSync())
 
-		// The standby's position would also count the primary's own records.
 		core = b.replica.core.lock()
-		_, pending := records.applierBacklog(core)
 		records.job = nil
 		records.publish(core)
 		core.unlock()
-		require.Equal(t, maxPendingLargeTxns, pending)
-
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
 	})
