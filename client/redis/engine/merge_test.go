@@ -65,7 +65,7 @@ func TestMerger_YieldsProcessorOnlyForWritesOfBusyProxy(t *testing.T) {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			f.Connect().Do("SET", "level", "known")
 			f.SetLatency(mergeLatency)
-			yields := make(chan bool, len(want))
+			yields := make(chan bool, len(want)+1)
 			f.Engine.SetYield(func(isBusy bool) { yields <- isBusy })
 
 			// Each command finds the earlier ones in flight. The first is alone, and does not yield at all.
