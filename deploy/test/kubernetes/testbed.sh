@@ -73,7 +73,7 @@ protect_host() {
   done </proc/self/cgroup
 
   for dir in /proc/sys/{vm,kernel,fs}; do mount --bind -o ro "$dir" "$dir"; done
-  for dir in /run /var/lib /var/log /opt /usr/libexec; do mount -t tmpfs none $dir; done
+  for dir in /run /var/lib /var/log /usr/libexec; do mount -t tmpfs none $dir; done
 
   ip link set lo up
   sysctl -qw net.ipv4.ip_forward=1
@@ -241,7 +241,7 @@ start_containerd() {
 END
   cat >containerd.toml <<END
 version = 2
-disabled_plugins = ["io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.zfs"]
+disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.zfs"]
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "localhost/sandbox:latest"
 restrict_oom_score_adj = true
