@@ -96,8 +96,10 @@ func TestRedisInfo_ReportsKeysAndMemory(t *testing.T) {
 				}
 				time.Sleep(6 * time.Second)
 
-				require.Equal(t, "# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=1,avg_ttl=0\r\ndb15:keys=1,expires=1,avg_ttl=0\r\n",
-					doImmediately(redis, t, "INFO", "keyspace"))
+				const keyspace = "# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\n" +
+					"db1:keys=1,expires=1,avg_ttl=0\r\ndb15:keys=1,expires=1,avg_ttl=0\r\n"
+				require.Contains(t, doImmediately(redis, t, "INFO"), keyspace)
+				require.Equal(t, keyspace, redis.Do("INFO", "keyspace")) // This one waits for a new count.
 
 				sizes := map[string]int64{}
 				for _, m := range c.HTTP.Cluster().Maps {
