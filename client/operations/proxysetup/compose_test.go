@@ -159,10 +159,14 @@ func TestWithRelay_ReplacesOnlyOwnDocument(t *testing.T) {
 // Another account plants an entry, before the installer starts or after its checks.
 func TestInstallCompose_FollowsNoLinks(t *testing.T) {
 	const victim, precious = "/private/file", "a-precious-secret-of-root"
-	for kind, plant := range map[string]func(target, name string) error{
-		"symbolic link":      os.Symlink,
-		"hard link":          os.Link,
-		"not a regular file": func(_, name string) error { return syscall.Mkfifo(name, 0o600) },
+	for _, entry := range []struct {
+		kind  string
+		plant func(target, name string) error
+	}{
+		{"symbolic link", os.Symlink},
+		{"hard link", os.Link},
+		// This comes last, because an installer without the check would hang in it.
+		{"not a regular file", func(_, name string) error { return syscall.Mkfifo(name, 0o600) }},
 	} {
 		for _, file := range []string{composeOverride, "/srv/passwords"} {
 			for _, isLate := range []bool{false, true} {
@@ -172,14 +176,14 @@ func TestInstallCompose_FollowsNoLinks(t *testing.T) {
 				h.options.Flags = map[string]string{"local-password-file": "/srv/passwords"}
 				require.NoError(t, os.Chmod(h.root+"/srv", 0o777))
 
-				attack := func() error { return errors.Join(os.RemoveAll(h.root+file), plant(h.root+victim, h.root+file)) }
+				attack := func() error { return errors.Join(os.RemoveAll(h.root+file), entry.plant(h.root+victim, h.root+file)) }
 				if isLate {
 					h.options.CheckLogin = func(context.Context, string) error { return attack() }
 				} else {
 					require.NoError(t, attack())
 				}
 
-				h.fails(kind)
+				h.fails(entry.kind)
 				require.Equal(t, precious, h.read(victim))
 				require.NoDirExists(t, h.root+"/etc")
 			}
