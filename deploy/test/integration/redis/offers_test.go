@@ -197,8 +197,8 @@ func (s offerSimulation) crashPrimary() {
 	s.Net.Heal(primary, standby)
 }
 
-// A pop finds a list empty, and gets no record. Its response is lost, so it runs again, which must precede the push behind it.
-func TestOffers_UnrecordedOfferStartsNoChain(t *testing.T) {
+// A pop finds a list empty, and its response is lost. Although it wrote nothing, its retry must not see the push behind it.
+func TestOffers_EmptyPopPrecedesChainedPush(t *testing.T) {
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		client := c.proxies[0].chainingClient()
