@@ -163,7 +163,11 @@ func Decode(text, release string) (Offer, error) {
 	}
 
 	o := Offer{Header: header, Programs: readList(r, r.program)}
-	if r.Err() == nil && o.size() > MaxBytes {
+	switch {
+	case r.Err() != nil:
+	case len(o.Programs) == 0: // A verdict could not say that it has been declined.
+		r.Fail("the offer has no program")
+	case o.size() > MaxBytes:
 		r.Fail("the offer is too large")
 	}
 	return o, r.End()
