@@ -114,7 +114,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	// The lock stops all other Redis writes.
 	caughtBy(t, redisEngine, "TestWideProgram_DelaysEveryOtherWrite",
 		mutant.One("a commit respects the lock", redisEngine+"/commit.go", "t.If = append(t.If, notLocked)", ""),
-		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, notLocked)", "append(t.If, kv.Absent(messagePrefix))"),
+		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, notLocked)", "append(t.If, kv.Absent(`unused`))"),
 		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{notLocked}, ", ""))
 	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
 		mutant.One("the holder renews the lock", redisEngine+"/lock.go", "c.engine.running.Go(l.renew)", ""))
@@ -219,7 +219,8 @@ func TestRedisContentionMutants(t *testing.T) {
 func TestRedisBlindWriteMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestBlindWrite_",
 		mutant.One("only a first use is blind", redisExecutor+"/item.go", " && i.uses == 1", ""),
-		mutant.One("a blind key is deleted although it was missing", redisExecutor+"/writes.go", " && !i.isBlind", ""),
+		mutant.One("a blind write keeps no deadline", redisExecutor+"/writes.go", " && !i.isBlind", ""),
+		mutant.One("a blind key is created before it is deleted", redisExecutor+"/writes.go", "i.isBlind || ", ""),
 		mutant.One("GET and KEEPTTL are not blind", "pkg/redis/commands/strings.go", "!r.returnsOld && !r.keepTTL", "true"))
 }
 
