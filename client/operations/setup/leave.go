@@ -27,7 +27,7 @@ const (
 )
 
 // Leave removes the machine's node and monitor from their cluster, stops them, and archives their files so that the
-// machine can join again. It deletes none of them, and can be rerun after an interruption.
+// machine can join again. It deletes no data or settings, and can be rerun after an interruption.
 func Leave(ctx context.Context, m host.Machine, o Options, out io.Writer) error {
 	s, err := lockMachine(m, kindNode, out)
 	if err != nil {
