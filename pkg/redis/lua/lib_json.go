@@ -297,7 +297,7 @@ func (d *jsonDecoder) decodeTable(closing string, depth int) Value {
 // decodeString decodes what follows an opening quote.
 func (d *jsonDecoder) decodeString() string {
 	out := d.scratch
-	out.bytes = out.bytes[:0]
+	out.reset()
 	for {
 		plain := strings.IndexAny(d.text[d.at:], `"\`)
 		if plain < 0 {

@@ -80,7 +80,7 @@ func stringRepeat(c Call) {
 func transforming(transform func([]byte)) func(Call) {
 	return func(c Call) {
 		out := c.newBuffer()
-		out.write(c.Text(1))
+		out.write(c.Text(1)) // The first write makes a single chunk.
 		c.Spend(len(out.bytes))
 		transform(out.bytes)
 		c.Return(out.text())

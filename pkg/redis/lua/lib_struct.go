@@ -145,7 +145,7 @@ func structPack(c Call) {
 	out := c.newBuffer()
 	arg := 2
 	for f := range structFields(c, false) {
-		for range f.padding(len(out.bytes)) {
+		for range f.padding(out.length()) {
 			out.writeByte(0)
 		}
 

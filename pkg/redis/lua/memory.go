@@ -153,35 +153,3 @@ func (c *census) addContents(v Value) {
 		}
 	}
 }
-
-// buffer builds a string in a native function, within the script's limits.
-type buffer struct {
-	machine *Machine
-	bytes   []byte
-}
-
-// grow makes space for n more bytes.
-func (b *buffer) grow(n int) {
-	b.machine.spend(nodeSteps + n/allocatedBytesPerStep)
-	if n > cap(b.bytes)-len(b.bytes) {
-		size := len(b.bytes) + max(n, len(b.bytes)/2, 64)
-		b.machine.pin(size - cap(b.bytes))
-		b.bytes = append(make([]byte, 0, size), b.bytes...)
-	}
-}
-
-func (b *buffer) write(text string) {
-	b.grow(len(text))
-	b.bytes = append(b.bytes, text...)
-}
-
-func (b *buffer) writeByte(c byte) {
-	b.grow(1)
-	b.bytes = append(b.bytes, c)
-}
-
-func (b *buffer) text() string {
-	b.machine.spend(objectSteps)
-	b.machine.allocate(len(b.bytes))
-	return string(b.bytes)
-}

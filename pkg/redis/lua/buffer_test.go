@@ -1,0 +1,52 @@
+package lua
+
+import (
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestBuffer_JoinsChunks(t *testing.T) {
+	const check = `local s, t = ARGV[1], {}
+for i = 1, 5 do t[i] = i .. s end
+local joined = t[1] .. '\n' .. t[2] .. '\n' .. t[3] .. '\n' .. t[4] .. '\n' .. t[5]
+assert(table.concat(t, '\n') == joined, 'concat')
+assert(joined:gsub('\n', '%0') == joined, 'gsub')
+assert(joined:upper():lower():reverse():reverse() == joined, 'upper')
+assert(table.concat(cmsgpack.unpack(cmsgpack.pack(t)), '\n') == joined, 'cmsgpack')
+
+local decoded = cjson.decode(cjson.encode({joined, 'a', joined}))
+assert(decoded[1] == joined and decoded[2] == 'a' and decoded[3] == joined, 'cjson')
+
+local length = 2 * (#s + 1)
+assert(#struct.pack('!4ssi4', s, s, 1) == length + -length % 4 + 4, 'struct')`
+
+	for _, limit := range []int{minBufferChunk, maxBufferChunk} {
+		for length := limit - 2; length <= limit+1; length++ {
+			_, err := run(check, strings.Repeat("abc", length)[:length])
+			require.NoError(t, err, length)
+		}
+	}
+}
+
+// A script is charged twice for each byte: once for the buffer, and once for the string.
+func TestBuffer_AllocatesAboutWhatIsCharged(t *testing.T) {
+	const length = 1_500_000
+
+	for _, pieces := range []int{3, 30, 3000} {
+		script := "local t = {}; for i = 1, ARGV[2] do t[i] = ARGV[1] end; return #table.concat(t)"
+		piece := strings.Repeat("a", length/pieces)
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		got, err := run(script, piece, strconv.Itoa(pieces))
+		runtime.ReadMemStats(&after)
+
+		require.NoError(t, err)
+		require.EqualValues(t, length, got)
+		require.Less(t, int(after.TotalAlloc-before.TotalAlloc), length*5/2, pieces)
+	}
+}
