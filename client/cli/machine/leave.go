@@ -29,7 +29,7 @@ func (c *leaveCommand) Spec() framework.Spec {
 
 It moves primaries away, removes the machine's node and monitor, stops their
 services, and moves their data, settings and secret aside, so that the machine
-can join again. Nothing is deleted. The cluster's only monitor cannot leave.
+can join again. None of that is deleted. A cluster's only monitor cannot leave.
 On a clone, it also stops the proxies, but asks about any that has clients.
 Repeat the command if it was interrupted. The default timeout is 10m.`,
 
