@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/envfile"
+	"understudy.example/pkg/sys/systemd"
 )
 
 // UndoTimeout is the timeout for a full rollback. It exceeds the time a unit may take to stop.
@@ -190,6 +192,17 @@ func (c *Changes) OnUndo(restore func() error) { c.files = append(c.files, resto
 func (c *Changes) StopOnUndo(unit string) {
 	c.units = slices.DeleteFunc(c.units, func(u unitState) bool { return u.name == unit })
 	c.units = append(c.units, unitState{name: unit})
+}
+
+// ForgetOnUndo makes [Changes.Undo] delete the translation of a unit's settings, if it stops that unit. The translation
+// would still have the values that were rolled back. A unit that Undo restarts translates its settings again.
+func (c *Changes) ForgetOnUndo(unit, settings string) {
+	c.OnUndo(func() error {
+		if !slices.ContainsFunc(c.units, func(u unitState) bool { return u.name == unit && !u.active }) {
+			return nil
+		}
+		return envfile.Forget(systemd.Root(c.Machine.Root()), settings)
+	})
 }
 
 // StartOnUndo makes [Changes.Undo] start a unit after those that have been modified so far.

@@ -22,7 +22,10 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-const sharedPassword = "the-shared-password"
+const (
+	sharedPassword  = "the-shared-password"
+	shopTranslation = "/run/understudy-settings" + proxyunit.ConfigRoot + "shop/proxy.env"
+)
 
 // proxyHost simulates systemd and one proxy service.
 type proxyHost struct {
@@ -97,6 +100,7 @@ func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string
 		h.active[unit] = true
 		if unit == "understudy-proxy@shop.service" {
 			h.write(proxyunit.StateRoot+"shop/local-password", sharedPassword)
+			h.write(shopTranslation, h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
 			err, h.startErr = h.startErr, nil
 		}
 	}
@@ -147,6 +151,7 @@ func TestInstallProxy_RestartsOnlyForNewSettings(t *testing.T) {
 	h.startErr = errors.New("failed")
 	h.fails("failed to start")
 	require.Equal(t, "PROXY_FLAGS=--timeout=2m0s --map=orders\n", h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
+	require.Equal(t, h.read(proxyunit.ConfigRoot+"shop/proxy.env"), h.read(shopTranslation))
 	require.Len(t, h.active, 2)
 
 	h.options.Login = newLogin(t, "staging:8080")
@@ -166,6 +171,7 @@ func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {
 		h.fails(wantText)
 
 		require.NoDirExists(t, h.root+"/etc")
+		require.NoFileExists(t, h.root+shopTranslation)
 		require.NoFileExists(t, h.root+proxyunit.StateRoot+"shop/local-password")
 		require.Empty(t, h.active)
 	}

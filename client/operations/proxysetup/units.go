@@ -47,6 +47,7 @@ func (p *session) start(ctx context.Context) error {
 		return err
 	}
 	p.removePasswordOnUndo()
+	p.changes.ForgetOnUndo(p.instance.Service(), proxyunit.ConfigRoot+string(p.instance))
 
 	restartSocket := moved || relayAdded || wasKilled
 	restartService := reconfigured || relayChanged || p.hasNewMap() || p.access.addUser || p.isFailing

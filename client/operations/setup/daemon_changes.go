@@ -18,6 +18,8 @@ type changes struct{ host.Changes }
 
 // set updates variables in a daemon's settings and reports whether any changed.
 func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
+	c.ForgetOnUndo(unitName(s.kind), settingsFile(s.kind))
+
 	var summary []string
 	for _, v := range values {
 		if s.get(v.key) != v.value {

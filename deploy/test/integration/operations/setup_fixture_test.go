@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"net"
 	"net/http"
@@ -23,6 +24,7 @@ import (
 	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
@@ -166,14 +168,27 @@ func (s *setupMachine) Run(ctx context.Context, program string, args ...string) 
 	}
 	if (verb == "start" || verb == "restart") && !s.processes[unit].Running() {
 		s.starts++
+		s.translateSettings(unit)
 		s.processes[unit] = framework.StartProcess(s.daemon(unit))
 	}
 	return "", nil
 }
 
+// translateSettings does what a daemon's unit does before it starts.
+func (s *setupMachine) translateSettings(unit string) {
+	if kind := unitKind(unit); kind == "monitor" || kind == "node" {
+		acceptAll := envfile.Check{Entry: func(envfile.Entry) error { return nil }}
+		require.NoError(s.env.t, envfile.Prepare(systemd.Root(s.root), "/etc/understudy/"+kind+".env", acceptAll, io.Discard))
+	}
+}
+
+func unitKind(unit string) string {
+	return strings.TrimSuffix(strings.TrimPrefix(unit, "understudy-"), ".service")
+}
+
 // daemon returns a function that runs unit with its current configuration.
 func (s *setupMachine) daemon(unit string) func(context.Context) error {
-	kind := strings.TrimSuffix(strings.TrimPrefix(unit, "understudy-"), ".service")
+	kind := unitKind(unit)
 	env := map[string]string{}
 	for _, v := range regexp.MustCompile(`(?m)^UNDERSTUDY_(\w+)=(.*)`).FindAllStringSubmatch(s.read("etc/understudy/"+kind+".env"), -1) {
 		env[v[1]] = v[2]
@@ -238,11 +253,11 @@ func (s *setupMachine) read(name string) string {
 	return string(text)
 }
 
-// snapshot returns the files under etc and var, and the units that are running or enabled. It omits the contents
-// of a running daemon's files, which may change at any time.
+// snapshot returns the files under etc and var, the translated settings, and the units that are running or enabled. It
+// omits the contents of a running daemon's files, which may change at any time.
 func (s *setupMachine) snapshot() map[string]string {
 	all := map[string]string{}
-	for _, dir := range []string{"etc", "var"} {
+	for _, dir := range []string{"etc", "var", "run/understudy-settings"} {
 		_ = fs.WalkDir(os.DirFS(s.root), dir, func(name string, e fs.DirEntry, err error) error {
 			if err != nil || e.IsDir() {
 				return nil

@@ -75,7 +75,8 @@ func TestRemoveProxy_DeletesOnlyItsOwnTranslation(t *testing.T) {
 			require.NoError(t, envfile.Prepare(systemd.Root(one.root), instance.ConfigFile("proxy.env"), envfile.Check{}, io.Discard))
 		}
 
-		one.mustRemove()
+		_, err := one.remove()
+		require.NoError(t, err)
 
 		remaining, err := fs.Glob(os.DirFS(one.root+"/run/understudy-settings"+proxyunit.ConfigRoot), "*")
 		require.NoError(t, err)
