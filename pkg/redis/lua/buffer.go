@@ -2,11 +2,7 @@ package lua
 
 import "strings"
 
-// The sizes of a buffer's chunks, unless a single write needs more.
-const (
-	minBufferChunk = 64
-	maxBufferChunk = 64 << 10
-)
+const minBufferChunk = 64
 
 // buffer builds a string in a native function, within the script's limits. It collects chunks, because one slice that
 // grows would allocate and copy several times the bytes that the script is charged for.
@@ -20,27 +16,36 @@ type buffer struct {
 
 func (b *buffer) length() int { return b.earlierLength + len(b.bytes) }
 
-// grow makes space for n more bytes in the last chunk.
+// grow charges for n more bytes, and makes space for all of them in the last chunk. The end of the previous chunk stays
+// unused, so n should be small.
 func (b *buffer) grow(n int) {
-	b.machine.spend(nodeSteps + n/allocatedBytesPerStep)
-	unused := cap(b.bytes) - len(b.bytes)
-	if n <= unused {
+	b.charge(n)
+	b.makeSpace(n)
+}
+
+func (b *buffer) charge(n int) { b.machine.spend(nodeSteps + n/allocatedBytesPerStep) }
+
+func (b *buffer) makeSpace(n int) {
+	if n <= cap(b.bytes)-len(b.bytes) {
 		return
 	}
 
-	// The end of the old chunk stays unused. It stops counting, so that the sizes of the writes do not decide what fits
-	// into a script's memory.
-	size := max(n, minBufferChunk, min(b.length(), maxBufferChunk))
-	b.machine.pin(size - unused)
-	if len(b.bytes) > 0 {
+	size := max(n, minBufferChunk, b.length()/8) // Unused space also counts as the script's memory.
+	b.machine.pin(size)
+	if b.bytes != nil {
 		b.earlier, b.earlierLength = append(b.earlier, b.bytes), b.length()
 	}
 	b.bytes = make([]byte, 0, size)
 }
 
-func (b *buffer) write(text string) {
-	b.grow(len(text))
-	b.bytes = append(b.bytes, text...)
+// write fills the last chunk before it begins another.
+func (b *buffer) write[T string | []byte](text T) {
+	b.charge(len(text))
+
+	fitting := min(len(text), cap(b.bytes)-len(b.bytes))
+	b.bytes = append(b.bytes, text[:fitting]...)
+	b.makeSpace(len(text) - fitting)
+	b.bytes = append(b.bytes, text[fitting:]...)
 }
 
 func (b *buffer) writeByte(c byte) {
@@ -50,7 +55,9 @@ func (b *buffer) writeByte(c byte) {
 
 // reset empties the buffer, and keeps only its last chunk.
 func (b *buffer) reset() {
-	b.machine.pinned -= b.earlierLength
+	for _, chunk := range b.earlier {
+		b.machine.pinned -= cap(chunk)
+	}
 	b.bytes, b.earlier, b.earlierLength = b.bytes[:0], nil, 0
 }
 

@@ -24,7 +24,7 @@ assert(decoded[1] == joined and decoded[2] == 'a' and decoded[3] == joined, 'cjs
 local length = 2 * (#s + 1)
 assert(#struct.pack('!4ssi4', s, s, 1) == length + -length % 4 + 4, 'struct')`
 
-	for _, limit := range []int{minBufferChunk, maxBufferChunk} {
+	for _, limit := range []int{minBufferChunk, 1 << 16} {
 		for length := limit - 2; length <= limit+1; length++ {
 			_, err := run(check, strings.Repeat("abc", length)[:length])
 			require.NoError(t, err, length)
@@ -37,7 +37,7 @@ func TestBuffer_AllocatesAboutWhatIsCharged(t *testing.T) {
 	const length = 1_500_000
 
 	for _, pieces := range []int{3, 30, 3000} {
-		script := "local t = {}; for i = 1, ARGV[2] do t[i] = ARGV[1] end; return #table.concat(t)"
+		script := "local t = {}; for i = 1, ARGV[2] do t[i] = ARGV[1] end; return #table.concat(t, ',')"
 		piece := strings.Repeat("a", length/pieces)
 
 		var before, after runtime.MemStats
@@ -46,7 +46,26 @@ func TestBuffer_AllocatesAboutWhatIsCharged(t *testing.T) {
 		runtime.ReadMemStats(&after)
 
 		require.NoError(t, err)
-		require.EqualValues(t, length, got)
+		require.EqualValues(t, length+pieces-1, got)
 		require.Less(t, int(after.TotalAlloc-before.TotalAlloc), length*5/2, pieces)
+	}
+}
+
+func TestBuffer_PinsExactlyItsChunks(t *testing.T) {
+	m := testEnvironment.NewMachine(Options{Memory: testMemory, Spend: func(int64) error { return nil }})
+	b := &buffer{machine: m}
+
+	for i := range 100 {
+		b.write(strings.Repeat("a", i*i))
+		b.grow(i * 50)
+		if i%10 == 0 {
+			b.reset()
+		}
+
+		allocated := cap(b.bytes)
+		for _, chunk := range b.earlier {
+			allocated += cap(chunk)
+		}
+		require.Equal(t, allocated, m.pinned)
 	}
 }

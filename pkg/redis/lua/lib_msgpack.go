@@ -41,8 +41,7 @@ func packValue(out *buffer, v Value, depth int) {
 	case float64:
 		out.bytes = appendPackedNumber(out.bytes, v)
 	case string:
-		out.grow(msgp.StringPrefixSize + len(v))
-		out.bytes = msgp.AppendString(out.bytes, v)
+		out.write(msgp.AppendString(make([]byte, 0, minBufferChunk), v))
 	case *Table:
 		packTable(out, v, depth)
 	default:
