@@ -245,6 +245,11 @@ func (c *Changes) Undo(ctx context.Context, cause error) error {
 		err = errors.Join(err, c.Systemctl(ctx, "daemon-reload"))
 	}
 	for _, u := range c.units {
+		if !u.active { // A socket may have started it again, before its files were restored.
+			err = errors.Join(err, c.Systemctl(ctx, "stop", u.name))
+		}
+	}
+	for _, u := range c.units {
 		if u.active && u.restarted {
 			err = errors.Join(err, c.Systemctl(ctx, "restart", u.name))
 		} else if u.active {

@@ -24,6 +24,9 @@ import (
 
 const (
 	sharedPassword  = "the-shared-password"
+	shopURL         = "redis://:" + sharedPassword + "@127.0.0.1:20001"
+	shopService     = "understudy-proxy@shop.service"
+	shopSocket      = "understudy-proxy@shop.socket"
 	shopTranslation = "/run/understudy-settings" + proxyunit.ConfigRoot + "shop/proxy.env"
 )
 
@@ -40,6 +43,9 @@ type proxyHost struct {
 	restarts  int
 	startErr  error // fails the service's next start
 	listenErr error
+
+	hasClient    bool   // whose connection makes the socket start the service
+	startedFlags string // the proxy.env with which the service last started
 
 	socketGroup string
 }
@@ -77,7 +83,7 @@ func (h *proxyHost) Dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return h.Local.Dial(ctx, "tcp", h.server.Listener.Addr().String())
 }
 
-func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string, err error) {
+func (h *proxyHost) Run(ctx context.Context, _ string, args ...string) (out string, err error) {
 	unit := args[len(args)-1]
 	switch args[0] {
 	case "show":
@@ -92,15 +98,19 @@ func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string
 		}
 	case "stop":
 		delete(h.active, unit)
+		if h.hasClient && h.active[shopSocket] {
+			_, _ = h.Run(ctx, "systemctl", "start", shopService)
+		}
 	case "start", "restart":
 		if h.active[unit] {
 			h.restarts++
 			delete(h.active, strings.Replace(unit, ".socket", ".service", 1))
 		}
 		h.active[unit] = true
-		if unit == "understudy-proxy@shop.service" {
+		if unit == shopService {
 			h.write(proxyunit.StateRoot+"shop/local-password", sharedPassword)
-			h.write(shopTranslation, h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
+			h.startedFlags = h.read(proxyunit.ConfigRoot + "shop/proxy.env")
+			h.write(shopTranslation, h.startedFlags)
 			err, h.startErr = h.startErr, nil
 		}
 	}
@@ -131,19 +141,18 @@ func (h *proxyHost) fails(wantText string) {
 }
 
 func TestInstallProxy_RestartsOnlyForNewSettings(t *testing.T) {
-	const url = "redis://:" + sharedPassword + "@127.0.0.1:20001"
 	h := newProxyHost(t)
 	h.options.Flags = map[string]string{"timeout": "2m0s"}
-	h.installs(url)
+	h.installs(shopURL)
 
 	h.listenErr = syscall.EADDRINUSE // by the service itself
 	h.options.Login.Password, _ = access.NewPassword("shop")
-	h.installs(url)
+	h.installs(shopURL)
 	require.Contains(t, h.read(proxyunit.ConfigRoot+"shop/login"), h.options.Login.Password)
 	require.Zero(t, h.restarts)
 
 	h.options.Flags = map[string]string{"map": "orders"}
-	h.installs(url)
+	h.installs(shopURL)
 	require.Equal(t, 1, h.restarts)
 
 	h.options.Flags = map[string]string{"map": "other"}
@@ -151,11 +160,39 @@ func TestInstallProxy_RestartsOnlyForNewSettings(t *testing.T) {
 	h.startErr = errors.New("failed")
 	h.fails("failed to start")
 	require.Equal(t, "PROXY_FLAGS=--timeout=2m0s --map=orders\n", h.read(proxyunit.ConfigRoot+"shop/proxy.env"))
-	require.Equal(t, h.read(proxyunit.ConfigRoot+"shop/proxy.env"), h.read(shopTranslation))
 	require.Len(t, h.active, 2)
 
 	h.options.Login = newLogin(t, "staging:8080")
 	h.fails("another user or cluster")
+}
+
+func TestInstallProxy_KeepsRunningProxyInRollback(t *testing.T) {
+	h := newProxyHost(t)
+	h.options.Flags = map[string]string{"map": "orders"}
+	h.installs(shopURL)
+
+	urlFile := h.root + proxyunit.ConfigRoot + "shop/redis.env"
+	require.NoError(t, os.Remove(urlFile))
+	require.NoError(t, os.Mkdir(urlFile, 0o700))
+	h.fails("redis.env")
+
+	require.Contains(t, h.out.String(), "rolled back")
+	require.Zero(t, h.restarts)
+	require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.read(shopTranslation))
+}
+
+func TestInstallProxy_RollsBackServiceThatSocketStartsAgain(t *testing.T) {
+	h := newProxyHost(t)
+	h.options.Flags = map[string]string{"map": "orders"}
+	h.installs(shopURL)
+	delete(h.active, shopService)
+
+	h.options.Flags = map[string]string{"map": "other"}
+	h.startErr, h.hasClient = errors.New("failed"), true
+	h.fails("failed to start")
+
+	require.True(t, h.active[shopService])
+	require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.startedFlags)
 }
 
 func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {
@@ -235,12 +272,11 @@ func TestSplitArgs_RemovesQuotes(t *testing.T) {
 }
 
 func TestInstallProxy_ChecksFlagsOnlyForRestart(t *testing.T) {
-	const url = "redis://:" + sharedPassword + "@127.0.0.1:20001"
 	h := newProxyHost(t)
-	h.installs(url)
+	h.installs(shopURL)
 
 	h.options.CheckFlags = func(_, _ []string) error { return errors.New("conflict") }
-	h.installs(url)
+	h.installs(shopURL)
 
 	h.options.Login.Map = "another"
 	h.fails("conflict")

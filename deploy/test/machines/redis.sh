@@ -166,7 +166,7 @@ rerun_and_rotate() {
 # check_rolled_back fails if anything of billing's proxy is left on app2.
 check_rolled_back() {
   local left
-  left=$(on app2 'find /etc/systemd /etc/understudy-proxy -path "*billing*" ! -type d
+  left=$(on app2 'find /etc/systemd /etc/understudy-proxy /run/understudy-settings -path "*billing*" ! -type d
     systemctl list-units --plain --no-legend "understudy-proxy@billing.*"')
   [ -z "$left" ] || fail "a failed installation has left: $left"
 }
