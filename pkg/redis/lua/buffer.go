@@ -2,74 +2,69 @@ package lua
 
 import "strings"
 
-const minBufferChunk = 64
+const (
+	minBufferGrowth = 64
+	// maxMovedBytes is the most that a buffer copies in order to grow.
+	maxMovedBytes = 16 << 10
+)
 
-// buffer builds a string in a native function, within the script's limits. It collects chunks, because one slice that
-// grows would allocate and copy several times the bytes that the script is charged for.
+// buffer builds a string in a native function, within the script's limits. A long one grows by further chunks, because
+// moving it would allocate and copy several times the bytes that the script is charged for.
 type buffer struct {
-	machine *Machine
-	bytes   []byte // the last chunk, to which callers may append what they have announced to [buffer.grow]
-
-	earlier       [][]byte
-	earlierLength int
+	machine    *Machine
+	full       [][]byte
+	fullLength int
+	last       []byte
 }
 
-func (b *buffer) length() int { return b.earlierLength + len(b.bytes) }
+func (b *buffer) length() int { return b.fullLength + len(b.last) }
 
-// grow charges for n more bytes, and makes space for all of them in the last chunk. The end of the previous chunk stays
-// unused, so n should be small.
-func (b *buffer) grow(n int) {
-	b.charge(n)
-	b.makeSpace(n)
-}
-
-func (b *buffer) charge(n int) { b.machine.spend(nodeSteps + n/allocatedBytesPerStep) }
-
-func (b *buffer) makeSpace(n int) {
-	if n <= cap(b.bytes)-len(b.bytes) {
-		return
-	}
-
-	size := max(n, minBufferChunk, b.length()/8) // Unused space also counts as the script's memory.
-	b.machine.pin(size)
-	if b.bytes != nil {
-		b.earlier, b.earlierLength = append(b.earlier, b.bytes), b.length()
-	}
-	b.bytes = make([]byte, 0, size)
-}
-
-// write fills the last chunk before it begins another.
 func (b *buffer) write[T string | []byte](text T) {
-	b.charge(len(text))
+	b.machine.spend(nodeSteps + len(text)/allocatedBytesPerStep)
 
-	fitting := min(len(text), cap(b.bytes)-len(b.bytes))
-	b.bytes = append(b.bytes, text[:fitting]...)
-	b.makeSpace(len(text) - fitting)
-	b.bytes = append(b.bytes, text[fitting:]...)
+	if unused := cap(b.last) - len(b.last); len(text) > unused {
+		growth := max(len(text), b.length()/2, minBufferGrowth) - unused
+		b.machine.pin(growth)
+		if b.length() <= maxMovedBytes {
+			b.last = append(make([]byte, 0, cap(b.last)+growth), b.last...)
+		} else {
+			b.last = append(b.last, text[:unused]...)
+			b.full, b.fullLength = append(b.full, b.last), b.length()
+			b.last, text = make([]byte, 0, growth), text[unused:]
+		}
+	}
+	b.last = append(b.last, text...)
 }
 
 func (b *buffer) writeByte(c byte) {
-	b.grow(1)
-	b.bytes = append(b.bytes, c)
+	if len(b.last) == cap(b.last) {
+		b.write([]byte{c})
+		return
+	}
+	b.machine.spend(nodeSteps)
+	b.last = append(b.last, c)
 }
 
-// reset empties the buffer, and keeps only its last chunk.
+// reset empties the buffer, and keeps its capacity.
 func (b *buffer) reset() {
-	for _, chunk := range b.earlier {
-		b.machine.pinned -= cap(chunk)
+	if b.full != nil {
+		b.full, b.fullLength, b.last = nil, 0, make([]byte, 0, b.fullLength+cap(b.last))
 	}
-	b.bytes, b.earlier, b.earlierLength = b.bytes[:0], nil, 0
+	b.last = b.last[:0]
 }
 
 func (b *buffer) text() string {
 	b.machine.spend(objectSteps)
 	b.machine.allocate(b.length())
+	if b.full == nil {
+		return string(b.last)
+	}
 
 	var text strings.Builder
 	text.Grow(b.length())
-	for _, chunk := range b.earlier {
+	for _, chunk := range b.full {
 		text.Write(chunk)
 	}
-	text.Write(b.bytes)
+	text.Write(b.last)
 	return text.String()
 }

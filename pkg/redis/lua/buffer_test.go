@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/tinylib/msgp/msgp"
 )
 
 func TestBuffer_JoinsChunks(t *testing.T) {
@@ -24,7 +25,7 @@ assert(decoded[1] == joined and decoded[2] == 'a' and decoded[3] == joined, 'cjs
 local length = 2 * (#s + 1)
 assert(#struct.pack('!4ssi4', s, s, 1) == length + -length % 4 + 4, 'struct')`
 
-	for _, limit := range []int{minBufferChunk, 1 << 16} {
+	for _, limit := range []int{minBufferGrowth, maxMovedBytes, 1 << 16} {
 		for length := limit - 2; length <= limit+1; length++ {
 			_, err := run(check, strings.Repeat("abc", length)[:length])
 			require.NoError(t, err, length)
@@ -32,7 +33,8 @@ assert(#struct.pack('!4ssi4', s, s, 1) == length + -length % 4 + 4, 'struct')`
 	}
 }
 
-// A script is charged twice for each byte: once for the buffer, and once for the string.
+// A script is charged twice for each byte: once for the buffer, and once for the string. The buffer may have
+// half as much again in reserve.
 func TestBuffer_AllocatesAboutWhatIsCharged(t *testing.T) {
 	const length = 1_500_000
 
@@ -47,7 +49,7 @@ func TestBuffer_AllocatesAboutWhatIsCharged(t *testing.T) {
 
 		require.NoError(t, err)
 		require.EqualValues(t, length+pieces-1, got)
-		require.Less(t, int(after.TotalAlloc-before.TotalAlloc), length*5/2, pieces)
+		require.Less(t, int(after.TotalAlloc-before.TotalAlloc), length*3, pieces)
 	}
 }
 
@@ -57,15 +59,23 @@ func TestBuffer_PinsExactlyItsChunks(t *testing.T) {
 
 	for i := range 100 {
 		b.write(strings.Repeat("a", i*i))
-		b.grow(i * 50)
 		if i%10 == 0 {
 			b.reset()
 		}
 
-		allocated := cap(b.bytes)
-		for _, chunk := range b.earlier {
+		allocated := cap(b.last)
+		for _, chunk := range b.full {
 			allocated += cap(chunk)
 		}
 		require.Equal(t, allocated, m.pinned)
+	}
+}
+
+func TestPack_WritesStringsLikeMsgp(t *testing.T) {
+	for _, length := range []int{0, 31, 32, 255, 256, 65535, 65536} {
+		text := strings.Repeat("a", length)
+		got, err := run("return cmsgpack.pack(ARGV[1])", text)
+		require.NoError(t, err)
+		require.Equal(t, string(msgp.AppendString(nil, text)), got)
 	}
 }

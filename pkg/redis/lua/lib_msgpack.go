@@ -1,6 +1,7 @@
 package lua
 
 import (
+	"encoding/binary"
 	"errors"
 	"math"
 	"unsafe"
@@ -34,19 +35,35 @@ func msgpackPack(c Call) {
 }
 
 func packValue(out *buffer, v Value, depth int) {
-	out.grow(msgp.Float64Size) // No number or header is longer.
+	scratch := make([]byte, 0, msgp.Float64Size) // No number or header is longer.
 	switch v := v.(type) {
 	case bool:
-		out.bytes = msgp.AppendBool(out.bytes, v)
+		out.write(msgp.AppendBool(scratch, v))
 	case float64:
-		out.bytes = appendPackedNumber(out.bytes, v)
+		out.write(appendPackedNumber(scratch, v))
 	case string:
-		out.write(msgp.AppendString(make([]byte, 0, minBufferChunk), v))
+		out.write(appendStringHeader(scratch, len(v)))
+		out.write(v)
 	case *Table:
 		packTable(out, v, depth)
 	default:
-		out.bytes = msgp.AppendNil(out.bytes)
+		out.write(msgp.AppendNil(scratch))
 	}
+}
+
+// appendStringHeader exists because package msgp can append only a whole string, which would be a further copy.
+func appendStringHeader(b []byte, length int) []byte {
+	const fixstr, str8, str16, str32 = 0xa0, 0xd9, 0xda, 0xdb
+
+	switch {
+	case length < 32:
+		return append(b, fixstr|byte(length))
+	case length <= math.MaxUint8:
+		return append(b, str8, byte(length))
+	case length <= math.MaxUint16:
+		return binary.BigEndian.AppendUint16(append(b, str16), uint16(length))
+	}
+	return binary.BigEndian.AppendUint32(append(b, str32), uint32(length))
 }
 
 func appendPackedNumber(b []byte, n float64) []byte {
@@ -67,16 +84,17 @@ func packTable(out *buffer, t *Table, depth int) {
 		return
 	}
 
+	scratch := make([]byte, 0, msgp.MapHeaderSize)
 	count, largest, isList := out.machine.listShape(t)
 	if isList && count == largest {
-		out.bytes = msgp.AppendArrayHeader(out.bytes, uint32(count))
+		out.write(msgp.AppendArrayHeader(scratch, uint32(count)))
 		for i := range count {
 			packValue(out, t.At(i+1), depth+1)
 		}
 		return
 	}
 
-	out.bytes = msgp.AppendMapHeader(out.bytes, uint32(count))
+	out.write(msgp.AppendMapHeader(scratch, uint32(count)))
 	for key, value := range out.machine.fields(t) {
 		packValue(out, key, depth+1)
 		packValue(out, value, depth+1)

@@ -81,8 +81,8 @@ func transforming(transform func([]byte)) func(Call) {
 	return func(c Call) {
 		out := c.newBuffer()
 		out.write(c.Text(1)) // The first write makes a single chunk.
-		c.Spend(len(out.bytes))
-		transform(out.bytes)
+		c.Spend(len(out.last))
+		transform(out.last)
 		c.Return(out.text())
 	}
 }

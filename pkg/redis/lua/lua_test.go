@@ -103,7 +103,7 @@ func TestRun_CountsOnlyLiveMemory(t *testing.T) {
 		`local s = ''; for i = 1, 5000 do s = s .. 'piece' end`,
 		`local s, t = ('a'):rep(1e6), {}; for i = 1, 1e4 do t[i] = s; local garbage = {s:sub(1, 1000)} end`,
 		`local t = {}; for i = 1, 1e5 do t[-i] = true; t[-i] = nil end`,
-		`local s, t = ('a'):rep(33e3), {}; for i = 1, 55 do t[i] = s end; table.concat(t, ','); cmsgpack.pack(t)`,
+		`local s, t = ('a'):rep(33e3), {}; for i = 1, 58 do t[i] = s end; table.concat(t); cmsgpack.pack(t)`,
 		`cjson.decode('[' .. ('"' .. (('a'):rep(999) .. '\\n'):rep(100) .. '",'):rep(18) .. '1]')`,
 	} {
 		_, err := run(script)
