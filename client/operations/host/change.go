@@ -157,16 +157,47 @@ func (c *Changes) IsActive(ctx context.Context, unit string) bool {
 	return isActive(ctx, c.Machine, unit)
 }
 
+// Remember makes [Changes.Undo] return units to their present state, in this order. It skips those that it already knows.
+func (c *Changes) Remember(ctx context.Context, units ...string) error {
+	for _, unit := range units {
+		if c.remembered(unit) != nil {
+			continue
+		}
+
+		state := unitState{name: unit, enabled: c.isEnabled(ctx, unit), active: c.IsActive(ctx, unit)}
+		if err := ctx.Err(); err != nil {
+			return err // The state is unreliable now, so undo could stop a running unit.
+		}
+		c.units = append(c.units, state)
+	}
+	return nil
+}
+
+// remembered returns a unit's state before the changes, or nil.
+func (c *Changes) remembered(unit string) *unitState {
+	if i := slices.IndexFunc(c.units, func(u unitState) bool { return u.name == unit }); i >= 0 {
+		return &c.units[i]
+	}
+	return nil
+}
+
+func (c *Changes) isEnabled(ctx context.Context, unit string) bool {
+	return c.Systemctl(ctx, "is-enabled", unit) == nil
+}
+
 // Start enables and starts a unit. A running unit is restarted only if restart is set.
 func (c *Changes) Start(ctx context.Context, unit string, restart bool) error {
-	enabled, active := c.Systemctl(ctx, "is-enabled", unit) == nil, c.IsActive(ctx, unit)
-	if enabled && active && !restart {
+	active := c.IsActive(ctx, unit)
+	if active && !restart && c.isEnabled(ctx, unit) {
 		return nil
 	}
-	if err := ctx.Err(); err != nil {
-		return err // enabled and active are unreliable now, so undo could stop a running unit.
+	if err := cmp.Or(c.Remember(ctx, unit), ctx.Err()); err != nil {
+		return err
 	}
-	c.units = append(c.units, unitState{unit, enabled, active, restart})
+	if restart {
+		c.remembered(unit).restarted = true
+	}
+
 	verb, summary := "start", "started"
 	if restart && active {
 		verb, summary = "restart", "restarted"
@@ -198,16 +229,11 @@ func (c *Changes) StopOnUndo(unit string) {
 // would still have the values that were rolled back. A unit that Undo restarts translates its settings again.
 func (c *Changes) ForgetOnUndo(unit, settings string) {
 	c.OnUndo(func() error {
-		if !slices.ContainsFunc(c.units, func(u unitState) bool { return u.name == unit && !u.active }) {
+		if before := c.remembered(unit); before == nil || before.active {
 			return nil
 		}
 		return envfile.Forget(systemd.Root(c.Machine.Root()), settings)
 	})
-}
-
-// StartOnUndo makes [Changes.Undo] start a unit after those that have been modified so far.
-func (c *Changes) StartOnUndo(unit string) {
-	c.units = append(c.units, unitState{name: unit, enabled: true, active: true})
 }
 
 // Permanently runs step, whose changes to files [Changes.Undo] will keep.
@@ -221,8 +247,8 @@ func (c *Changes) Permanently(step func() error) error {
 func (c *Changes) HasChangedFiles() bool { return len(c.files) > 0 }
 
 // Undo rolls back all changes, even if ctx has been canceled by Ctrl-C. It returns cause, combined with any rollback
-// error. New units are stopped before their files are removed, and existing units are restarted after their files are
-// restored.
+// error. New units are stopped before their files are removed, and once more afterwards. Existing units are restarted
+// after their files are restored.
 func (c *Changes) Undo(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), UndoTimeout)
 	defer cancel()

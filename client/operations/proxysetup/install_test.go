@@ -44,8 +44,8 @@ type proxyHost struct {
 	startErr  error // fails the service's next start
 	listenErr error
 
-	hasClient    bool   // whose connection makes the socket start the service
-	startedFlags string // the proxy.env with which the service last started
+	afterCommand func(command string) // may be nil
+	startedFlags string               // the proxy.env with which the service last started
 
 	socketGroup string
 }
@@ -83,7 +83,11 @@ func (h *proxyHost) Dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return h.Local.Dial(ctx, "tcp", h.server.Listener.Addr().String())
 }
 
-func (h *proxyHost) Run(ctx context.Context, _ string, args ...string) (out string, err error) {
+func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string, err error) {
+	if h.afterCommand != nil {
+		defer h.afterCommand(strings.Join(args, " "))
+	}
+
 	unit := args[len(args)-1]
 	switch args[0] {
 	case "show":
@@ -98,23 +102,35 @@ func (h *proxyHost) Run(ctx context.Context, _ string, args ...string) (out stri
 		}
 	case "stop":
 		delete(h.active, unit)
-		if h.hasClient && h.active[shopSocket] {
-			_, _ = h.Run(ctx, "systemctl", "start", shopService)
-		}
 	case "start", "restart":
+		if h.active[unit] && args[0] == "start" {
+			break
+		}
 		if h.active[unit] {
 			h.restarts++
 			delete(h.active, strings.Replace(unit, ".socket", ".service", 1))
 		}
 		h.active[unit] = true
 		if unit == shopService {
-			h.write(proxyunit.StateRoot+"shop/local-password", sharedPassword)
-			h.startedFlags = h.read(proxyunit.ConfigRoot + "shop/proxy.env")
-			h.write(shopTranslation, h.startedFlags)
+			h.startService()
 			err, h.startErr = h.startErr, nil
 		}
 	}
 	return "", err
+}
+
+func (h *proxyHost) startService() {
+	h.active[shopService] = true
+	h.startedFlags = h.read(proxyunit.ConfigRoot + "shop/proxy.env")
+	h.write(shopTranslation, h.startedFlags)
+	h.write(proxyunit.StateRoot+"shop/local-password", sharedPassword)
+}
+
+// connect simulates a client, whose connection makes the socket start the service.
+func (h *proxyHost) connect() {
+	if h.active[shopSocket] && !h.active[shopService] {
+		h.startService()
+	}
 }
 
 func (h *proxyHost) read(name string) string {
@@ -181,24 +197,41 @@ func TestInstallProxy_KeepsRunningProxyInRollback(t *testing.T) {
 	require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.read(shopTranslation))
 }
 
-func TestInstallProxy_RollsBackServiceThatSocketStartsAgain(t *testing.T) {
-	h := newProxyHost(t)
-	h.options.Flags = map[string]string{"map": "orders"}
-	h.installs(shopURL)
-	delete(h.active, shopService)
+func TestInstallProxy_RollsBackServiceThatClientStarts(t *testing.T) {
+	for _, interruptedCommand := range []string{"daemon-reload", "enable " + shopService} {
+		h := newProxyHost(t)
+		h.options.Flags = map[string]string{"map": "orders"}
+		h.installs(shopURL)
+		delete(h.active, shopService)
 
-	h.options.Flags = map[string]string{"map": "other"}
-	h.startErr, h.hasClient = errors.New("failed"), true
-	h.fails("failed to start")
+		ctx, cancel := context.WithCancel(t.Context())
+		h.options.Flags = map[string]string{"map": "other"}
+		h.afterCommand = func(command string) {
+			hasNewFlags := strings.Contains(h.read(proxyunit.ConfigRoot+"shop/proxy.env"), "other")
+			if hasNewFlags && command == interruptedCommand {
+				cancel()
+			}
+			if ctx.Err() != nil {
+				h.connect()
+			}
+		}
 
-	require.True(t, h.active[shopService])
-	require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.startedFlags)
+		_, err := Install(ctx, h, h.options, &h.out)
+		cancel()
+		require.Error(t, err, interruptedCommand)
+		require.True(t, h.active[shopService], interruptedCommand)
+		require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.startedFlags, interruptedCommand)
+	}
 }
 
 func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {
 	for wantText, fault := range map[string]func(*proxyHost){
 		"127.0.0.1:20001 is in use": func(h *proxyHost) { h.listenErr = syscall.EADDRINUSE },
 		"failed to start":           func(h *proxyHost) { h.startErr = errors.New("failed") },
+		"understudy-proxy@shop.service failed": func(h *proxyHost) {
+			h.startErr = errors.New("failed")
+			h.afterCommand = func(string) { h.connect() }
+		},
 		"revoked": func(h *proxyHost) {
 			h.options.CheckLogin = func(context.Context, string) error { return errors.New("revoked") }
 		},

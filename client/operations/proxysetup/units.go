@@ -23,6 +23,11 @@ func (p *session) installMarker() string {
 
 // start writes the files and starts the units.
 func (p *session) start(ctx context.Context) error {
+	// Later, the service's state would mislead a rollback: any client can start it, and restarting the socket interrupts it.
+	if err := p.changes.Remember(ctx, p.instance.Socket(), p.instance.Service()); err != nil {
+		return err
+	}
+
 	// If the command is killed, the marker tells the next run that the units may be older than their files.
 	marker := p.installMarker()
 	wasKilled := host.Exists(p.machine.Root(), marker)
@@ -61,12 +66,6 @@ func (p *session) startUnits(ctx context.Context, restartSocket, restartService 
 	if err := p.changes.Systemctl(ctx, "daemon-reload"); err != nil {
 		return err
 	}
-
-	// Restarting the socket interrupts the service, which then appears inactive. Make starting it a rollback's last step.
-	if restartSocket && p.service().IsRunning(ctx) {
-		defer p.changes.StartOnUndo(p.instance.Service())
-	}
-
 	if err := p.changes.Start(ctx, p.instance.Socket(), restartSocket); err != nil {
 		return err
 	}
