@@ -38,36 +38,42 @@ assert(#struct.pack('!4ssi4', s, s, 1) == length + -length % 4 + 4, 'struct')`
 func TestBuffer_AllocatesAboutWhatIsCharged(t *testing.T) {
 	const length = 1_500_000
 
-	for _, pieces := range []int{3, 30, 3000} {
-		script := "local t = {}; for i = 1, ARGV[2] do t[i] = ARGV[1] end; return #table.concat(t, ',')"
-		piece := strings.Repeat("a", length/pieces)
+	for _, call := range []string{"table.concat(t, ',')", "cmsgpack.pack(t)"} {
+		for _, pieces := range []int{3, 30, 3000} {
+			script := "local t = {}; for i = 1, ARGV[2] do t[i] = ARGV[1] end; return #" + call
+			piece := strings.Repeat("a", length/pieces)
 
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		got, err := run(script, piece, strconv.Itoa(pieces))
-		runtime.ReadMemStats(&after)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			got, err := run(script, piece, strconv.Itoa(pieces))
+			runtime.ReadMemStats(&after)
 
-		require.NoError(t, err)
-		require.EqualValues(t, length+pieces-1, got)
-		require.Less(t, int(after.TotalAlloc-before.TotalAlloc), length*3, pieces)
+			require.NoError(t, err)
+			require.InEpsilon(t, length, got, 0.01)
+			require.Less(t, int(after.TotalAlloc-before.TotalAlloc), length*3, "%s of %d", call, pieces)
+		}
 	}
 }
 
-func TestBuffer_PinsExactlyItsChunks(t *testing.T) {
+// This growth decides which scripts fit into their memory.
+func TestBuffer_CountsAsSliceThatGrowsByHalf(t *testing.T) {
 	m := testEnvironment.NewMachine(Options{Memory: testMemory, Spend: func(int64) error { return nil }})
 	b := &buffer{machine: m}
 
+	length, capacity := 0, 0
 	for i := range 100 {
 		b.write(strings.Repeat("a", i*i))
-		if i%10 == 0 {
-			b.reset()
+		if length+i*i > capacity {
+			capacity = length + max(i*i, length/2, minBufferGrowth)
 		}
+		length += i * i
 
-		allocated := cap(b.last)
-		for _, chunk := range b.full {
-			allocated += cap(chunk)
+		if i%30 == 0 {
+			b.reset()
+			length = 0
 		}
-		require.Equal(t, allocated, m.pinned)
+		require.Equal(t, capacity, m.pinned)
+		require.Equal(t, capacity, b.fullLength+cap(b.last))
 	}
 }
 
