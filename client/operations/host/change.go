@@ -157,7 +157,8 @@ func (c *Changes) IsActive(ctx context.Context, unit string) bool {
 	return isActive(ctx, c.Machine, unit)
 }
 
-// Remember makes [Changes.Undo] return units to their present state, in this order. It skips those that it already knows.
+// Remember makes [Changes.Undo] return units to their present state, unless it knows an earlier one. Undo handles them in
+// this order, so a socket must precede its service, which restarting it interrupts.
 func (c *Changes) Remember(ctx context.Context, units ...string) error {
 	for _, unit := range units {
 		if c.remembered(unit) != nil {
@@ -276,6 +277,9 @@ func (c *Changes) Undo(ctx context.Context, cause error) error {
 		}
 	}
 	for _, u := range c.units {
+		if u.enabled && !c.isEnabled(ctx, u.name) { // Disabling a service also disables its socket.
+			err = errors.Join(err, c.Systemctl(ctx, "enable", u.name))
+		}
 		if u.active && u.restarted {
 			err = errors.Join(err, c.Systemctl(ctx, "restart", u.name))
 		} else if u.active {

@@ -40,6 +40,7 @@ type proxyHost struct {
 	out     strings.Builder
 
 	active    map[string]bool
+	enabled   map[string]bool
 	restarts  int
 	startErr  error // fails the service's next start
 	listenErr error
@@ -51,7 +52,8 @@ type proxyHost struct {
 }
 
 func newProxyHost(t *testing.T) *proxyHost {
-	h := &proxyHost{t: t, root: t.TempDir(), active: map[string]bool{}, listenErr: errors.ErrUnsupported}
+	h := &proxyHost{t: t, root: t.TempDir(), listenErr: errors.ErrUnsupported}
+	h.active, h.enabled = map[string]bool{}, map[string]bool{}
 	h.write("/run/systemd/system/unit", "")
 	h.write("/lib/systemd/system/"+host.ProxyTemplate, "")
 	h.server = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
@@ -96,10 +98,17 @@ func (h *proxyHost) Run(_ context.Context, _ string, args ...string) (out string
 		}
 		address := regexp.MustCompile(`127\S+`).FindString(h.read(dropIn(unit, "listen")))
 		return cmp.Or(address, "127.0.0.1:7379") + " (Stream)", nil
-	case "is-active", "is-enabled":
+	case "is-active":
 		if !h.active[unit] {
 			return "", errors.New("inactive")
 		}
+	case "is-enabled":
+		if !h.enabled[unit] {
+			return "", errors.New("disabled")
+		}
+	case "enable", "disable":
+		h.enabled[unit] = args[0] == "enable"
+		h.enabled[strings.Replace(unit, ".service", ".socket", 1)] = h.enabled[unit] // The service names it in Also=.
 	case "stop":
 		delete(h.active, unit)
 	case "start", "restart":
@@ -197,8 +206,9 @@ func TestInstallProxy_KeepsRunningProxyInRollback(t *testing.T) {
 	require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.read(shopTranslation))
 }
 
+// A client connects while chgrp or systemctl runs, and the operator interrupts the command.
 func TestInstallProxy_RollsBackServiceThatClientStarts(t *testing.T) {
-	for _, interruptedCommand := range []string{"daemon-reload", "enable " + shopService} {
+	for _, firstArguments := range []string{proxyunit.Group, "daemon-reload", "enable " + shopService} {
 		h := newProxyHost(t)
 		h.options.Flags = map[string]string{"map": "orders"}
 		h.installs(shopURL)
@@ -208,7 +218,7 @@ func TestInstallProxy_RollsBackServiceThatClientStarts(t *testing.T) {
 		h.options.Flags = map[string]string{"map": "other"}
 		h.afterCommand = func(command string) {
 			hasNewFlags := strings.Contains(h.read(proxyunit.ConfigRoot+"shop/proxy.env"), "other")
-			if hasNewFlags && command == interruptedCommand {
+			if hasNewFlags && strings.HasPrefix(command, firstArguments) {
 				cancel()
 			}
 			if ctx.Err() != nil {
@@ -218,10 +228,21 @@ func TestInstallProxy_RollsBackServiceThatClientStarts(t *testing.T) {
 
 		_, err := Install(ctx, h, h.options, &h.out)
 		cancel()
-		require.Error(t, err, interruptedCommand)
-		require.True(t, h.active[shopService], interruptedCommand)
-		require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.startedFlags, interruptedCommand)
+		require.Error(t, err, firstArguments)
+		require.True(t, h.active[shopService], firstArguments)
+		require.Equal(t, "PROXY_FLAGS=--map=orders\n", h.startedFlags, firstArguments)
 	}
+}
+
+func TestInstallProxy_KeepsSocketEnabledInRollback(t *testing.T) {
+	h := newProxyHost(t)
+	h.installs(shopURL)
+	h.active[shopService], h.enabled[shopService] = false, false
+
+	h.startErr = errors.New("failed")
+	h.fails("failed to start")
+
+	require.Equal(t, map[string]bool{shopSocket: true, shopService: false}, h.enabled)
 }
 
 func TestInstallProxy_LeavesNothingOnFailure(t *testing.T) {

@@ -23,10 +23,12 @@ func (p *session) installMarker() string {
 
 // start writes the files and starts the units.
 func (p *session) start(ctx context.Context) error {
-	// Later, the service's state would mislead a rollback: any client can start it, and restarting the socket interrupts it.
+	// Prepare the rollback first, because any client can start the service while its files change.
 	if err := p.changes.Remember(ctx, p.instance.Socket(), p.instance.Service()); err != nil {
 		return err
 	}
+	p.changes.ForgetOnUndo(p.instance.Service(), proxyunit.ConfigRoot+string(p.instance))
+	p.removePasswordOnUndo()
 
 	// If the command is killed, the marker tells the next run that the units may be older than their files.
 	marker := p.installMarker()
@@ -51,8 +53,6 @@ func (p *session) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.removePasswordOnUndo()
-	p.changes.ForgetOnUndo(p.instance.Service(), proxyunit.ConfigRoot+string(p.instance))
 
 	restartSocket := moved || relayAdded || wasKilled
 	restartService := reconfigured || relayChanged || p.hasNewMap() || p.access.addUser || p.isFailing
