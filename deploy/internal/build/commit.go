@@ -80,6 +80,10 @@ func compileCommit(ctx context.Context, root, hash, outDir string, packages []st
 		return err
 	}
 
+	if _, err := output(ctx, source, filepath.Join(root, "deploy", "internal", "build", "approved-modules")); err != nil {
+		return err
+	}
+
 	// Read the module path from the commit, because it may have been changed since. Every commit has the deploy module.
 	goMod, err := os.ReadFile(filepath.Join(source, "deploy", "go.mod"))
 	if err != nil {
