@@ -67,3 +67,12 @@ func TestFindConfig_HandlesUnsortedMaps(t *testing.T) {
 	}
 	require.Zero(t, findConfig(&wire.Assignment{}, 0))
 }
+
+// Proxies of the previous release would otherwise use forms of requests that the node does not understand.
+func TestRegistryCache_NeverReportsLessThanFloor(t *testing.T) {
+	for stored := range protocol.MaxSupportedLevel + 1 {
+		c := newRegistryCache(wire.NodeInfo{}, protocol.Users{}, stored)
+		require.False(t, c.advanceLevel(0), "a rebuilt registry")
+		require.Equal(t, max(stored, protocol.LevelRedisWrites), c.level())
+	}
+}

@@ -38,7 +38,7 @@ type registryCache struct {
 func newRegistryCache(self wire.NodeInfo, users protocol.Users, level protocol.FeatureLevel) *registryCache {
 	c := &registryCache{self: self, users: new(access.Users)}
 	c.users.Set(users)
-	c.featureLevel.Store(uint32(level))
+	c.featureLevel.Store(uint32(max(level, protocol.MinLevel)))
 	return c
 }
 
@@ -84,7 +84,9 @@ func (c *registryCache) advanceLevel(level protocol.FeatureLevel) (changed bool)
 	return changed
 }
 
-// level returns the highest feature level that this node has seen.
+// level returns the highest feature level that this node has seen, and at least [protocol.MinLevel]. The node reports it to
+// the monitors, which raise a lower level of the registry, and to the proxies, which would otherwise use older forms of
+// requests that it no longer understands.
 func (c *registryCache) level() protocol.FeatureLevel {
 	return protocol.FeatureLevel(c.featureLevel.Load())
 }

@@ -5,7 +5,7 @@ import (
 	"unsafe"
 )
 
-// This file encodes the fields of operations that need feature level 4. See [Decoder].
+// This file encodes the fields of an [opExtension]. See [Decoder].
 
 // kindExtension precedes an operation that has such fields. It is followed by flags, by the fields that they select, and
 // then by the operation's ordinary encoding.

@@ -12,7 +12,7 @@ import (
 func AppendOps(b []byte, ops []Op) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ops)))
 
-	// Among patches, the names of pages would be the largest part. Any other list must remain readable below feature level 4.
+	// Among patches, the names of pages would be the largest part. Other lists keep the original encoding.
 	sharesKeys := slices.ContainsFunc(ops, func(op Op) bool { return op.Patch() != nil })
 	previousKey := ""
 	for i := range ops {

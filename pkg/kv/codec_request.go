@@ -10,7 +10,7 @@ import (
 // This file encodes requests. See [Decoder].
 
 // optionsPrefix precedes the ID of a request with [Txn.Reserve] or [Txn.IsFirstAttempt], and is followed by a byte with
-// both. A node below feature level 4 rejects it as an unknown kind of ID.
+// both.
 const (
 	optionsPrefix   = "\x80"
 	bitFirstAttempt = 0x80

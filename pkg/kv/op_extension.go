@@ -1,8 +1,8 @@
 package kv
 
-// opExtension holds the fields of an [Op] that only the local proxy sets, and that need feature level 4. They are behind a
-// pointer, because the smallest machine must hold the operations of the largest transaction. Copies of an operation
-// share it, so it is immutable.
+// opExtension holds the fields of an [Op] that only the local proxy sets. They are behind a pointer, because the
+// smallest machine must hold the operations of the largest transaction. Copies of an operation share it, so it is
+// immutable.
 type opExtension struct {
 	events string
 	patch  *Patch

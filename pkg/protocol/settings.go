@@ -49,8 +49,7 @@ type Settings struct {
 	Paused       bool     `json:"paused,omitempty"` // disables automatic failover
 	// Topology selects how records reach the standbys: Star or Chain.
 	Topology string `json:"topology"`
-	// OffersDisabled makes primaries decline all offers, so that every Redis command runs in a proxy. It may be set only
-	// from [LevelRedisWrites], because an older monitor halts on the field.
+	// OffersDisabled makes primaries decline all offers, so that every Redis command runs in a proxy.
 	OffersDisabled bool `json:"offers_disabled,omitzero"`
 }
 

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // This file evaluates calls: requests that the primary turns into writes by running code on its latest state. The record has
@@ -49,9 +47,6 @@ func (interrupter) Pace() error { return errExpensiveWrites }
 func (m *Map) executeCall(meter *Meter, t *kv.Txn, record *txnRecord, next NextRecord, use DedupUse, buf []byte) (
 	Evaluation, []byte, error,
 ) {
-	if next.Level < protocol.LevelRedisWrites { // The sender has learned the level from a node that was told earlier.
-		return Evaluation{Err: problem.RetryLater(problem.Overloaded, "the primary is not at feature level 4")}, buf, nil
-	}
 	if meter.interrupted {
 		return Evaluation{Err: meter.err, Interrupted: true}, buf, nil
 	}

@@ -10,8 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 // fakeCall is a [Call] with one operation.
@@ -30,7 +28,7 @@ func (c *fakeCall) Run(r *Reader) CallResult {
 
 func newCallPair(t *testing.T, run func(*Reader) CallResult) (*clockedPair, *fakeCall) {
 	p, call := newClockedPair(t), &fakeCall{run: run}
-	p.level, p.call = protocol.LevelRedisWrites, call
+	p.call = call
 	p.write(put("other", ""))
 	return p, call
 }
@@ -126,14 +124,4 @@ func TestCall_RunsAgainOnceAllDueKeysAreDeleted(t *testing.T) {
 	eval = p.execute(callTxn(2, true))
 	require.Equal(t, "false 0", eval.Outcome.Verdict(0))
 	require.Equal(t, []int{1, 2, 2}, []int{p.expiryRecords, call.runs, p.standby.Len()}, "the unread key remains")
-}
-
-func TestCall_WaitsForFeatureLevel(t *testing.T) {
-	p, call := newCallPair(t, returning("v"))
-	p.level--
-
-	eval := p.execute(callTxn(1, false))
-	require.Equal(t, problem.Overloaded, problem.CodeOf(eval.Err))
-	require.False(t, eval.Recorded, "the previous release could not read it")
-	require.Zero(t, call.runs)
 }

@@ -9,22 +9,18 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
-	"understudy.example/pkg/protocol"
 )
 
 func TestEvents_AreStoredOnlyIfTheyCanBeSent(t *testing.T) {
 	for _, test := range []struct {
 		setting string
-		level   protocol.FeatureLevel
 		want    []string
 	}{
-		{"AE", protocol.LevelRedisWrites, []string{"ab", "", "moved", "c"}},
-		{"AE", protocol.LevelRedisWrites - 1, nil},
-		{"xE", protocol.LevelRedisWrites, nil},
-		{"A", protocol.LevelRedisWrites, nil},
+		{"AE", []string{"ab", "", "moved", "c"}},
+		{"xE", nil},
+		{"A", nil},
 	} {
 		p := newClockedPair(t)
-		p.level = test.level
 		p.write(put(redisformat.NotificationsKey, test.setting))
 		start := p.primary.Revision()
 

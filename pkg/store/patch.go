@@ -40,9 +40,5 @@ func (c *completer) patch(op *kv.Op) error {
 		return problem.Errorf(problem.BadRequest, "put of key %s: %v", kv.Quote(op.Key), err)
 	}
 	c.meter.Pace(sizeSteps(len(op.Value)))
-
-	if !c.keepsPatches {
-		op.SetPatch(nil)
-	}
 	return nil
 }

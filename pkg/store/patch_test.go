@@ -9,7 +9,6 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 )
 
 var baseValue = strings.Repeat("0123456789", 1000)
@@ -23,34 +22,27 @@ func patchedPut(key, base, suffix string) kv.Op {
 
 // Every patch applies to the state before the transaction, even if an earlier operation has replaced or deleted its base.
 func TestPatch_StoresWholeValues(t *testing.T) {
-	for _, level := range []protocol.FeatureLevel{protocol.LevelRedisWrites, protocol.LevelRedisWrites - 1} {
-		p := newClockedPair(t)
-		p.level = level
-		p.write(put("root", baseValue), put("old", baseValue))
-		start := p.primary.Revision()
+	p := newClockedPair(t)
+	p.write(put("root", baseValue), put("old", baseValue))
+	start := p.primary.Revision()
 
-		root := patchedPut("root", "root", "a")
-		root.TTL = time.Minute
-		nested := kv.Op{Kind: kv.OpTxn, Txn: newTxn(patchedPut("split", "root", "c"))}
-		eval := p.write(root, kv.Op{Kind: kv.OpDelete, Key: "old"}, patchedPut("new", "old", "b"), nested)
+	root := patchedPut("root", "root", "a")
+	root.TTL = time.Minute
+	nested := kv.Op{Kind: kv.OpTxn, Txn: newTxn(patchedPut("split", "root", "c"))}
+	eval := p.write(root, kv.Op{Kind: kv.OpDelete, Key: "old"}, patchedPut("new", "old", "b"), nested)
 
-		if level == protocol.LevelRedisWrites {
-			require.Equal(t, 3*(len(baseValue)+1), eval.CopiedBytes)
-		} else {
-			require.Zero(t, eval.CopiedBytes, "the previous release must be able to read the record")
-		}
-		require.EqualValues(t, eval.CopiedBytes, p.standby.TotalCopiedBytes())
+	require.Equal(t, 3*(len(baseValue)+1), eval.CopiedBytes)
+	require.EqualValues(t, eval.CopiedBytes, p.standby.TotalCopiedBytes())
 
-		require.Equal(t, encode(t, p.primary.ReadView()), encode(t, p.standby.ReadView()))
-		events, err := reload(t, p.standby).ReadView().Watch(&kv.WatchRequest{End: kv.NoEnd, After: start}, 1<<20, new([]*Run))
-		require.NoError(t, err)
+	require.Equal(t, encode(t, p.primary.ReadView()), encode(t, p.standby.ReadView()))
+	events, err := reload(t, p.standby).ReadView().Watch(&kv.WatchRequest{End: kv.NoEnd, After: start}, 1<<20, new([]*Run))
+	require.NoError(t, err)
 
-		values := map[string]string{}
-		for _, e := range events.Items[0].Entries {
-			values[e.Key] = e.Value
-		}
-		require.Equal(t, map[string]string{"root": baseValue + "a", "old": "", "new": baseValue + "b", "split": baseValue + "c"}, values)
+	values := map[string]string{}
+	for _, e := range events.Items[0].Entries {
+		values[e.Key] = e.Value
 	}
+	require.Equal(t, map[string]string{"root": baseValue + "a", "old": "", "new": baseValue + "b", "split": baseValue + "c"}, values)
 }
 
 func TestPatch_IsNeverAppliedToAnotherBase(t *testing.T) {

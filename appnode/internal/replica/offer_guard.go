@@ -25,7 +25,6 @@ type offerBar uint8
 
 const (
 	barNone offerBar = iota
-	barFeatureLevel
 	barDisabled
 	barNoStandby
 	barRecentCrash
@@ -34,19 +33,16 @@ const (
 // String returns b as a metric label.
 func (b offerBar) String() string {
 	return [...]string{
-		barNone:         "none",
-		barFeatureLevel: "feature_level",
-		barDisabled:     "disabled",
-		barNoStandby:    "no_standby",
-		barRecentCrash:  "recent_crash",
+		barNone:        "none",
+		barDisabled:    "disabled",
+		barNoStandby:   "no_standby",
+		barRecentCrash: "recent_crash",
 	}[b]
 }
 
 // offerBar returns the first reason to decline all offers, or barNone. It neither blocks nor allocates.
 func (e *primaryEpoch) offerBar(core *lockedCore) offerBar {
 	switch {
-	case e.opts.Level() < protocol.LevelRedisWrites:
-		return barFeatureLevel
 	case e.settings.offersDisabled.Load():
 		return barDisabled
 	case !hasSuccessor(core.MapConfig()):

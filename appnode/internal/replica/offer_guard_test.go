@@ -64,12 +64,8 @@ func TestOfferBar_AcceptsAfterPlannedChanges(t *testing.T) {
 	})
 }
 
-func TestOfferBar_FollowsLevelAndSetting(t *testing.T) {
+func TestOfferBar_FollowsSetting(t *testing.T) {
 	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
-		a.levelsBehind.Store(uint32(protocol.MaxSupportedLevel - protocol.LevelRedisWrites + 1))
-		require.Equal(t, "feature_level", a.offerBar().String())
-		a.levelsBehind.Store(0)
-
 		settings := protocol.DefaultSettings()
 		settings.OffersDisabled = true
 		a.replica.SetSettings(settings)

@@ -133,11 +133,9 @@ func TestIsReplayTooLarge_CountsPatches(t *testing.T) {
 
 	for _, tc := range []struct {
 		standbyHistory int64
-		levelsBehind   uint32
 		want           bool
 	}{
 		{standbyHistory: 1 << 20, want: true},
-		{standbyHistory: 1 << 20, levelsBehind: 1},
 		{standbyHistory: primaryHistory - 4096},
 		{standbyHistory: primaryHistory},
 	} {
@@ -149,7 +147,6 @@ func TestIsReplayTooLarge_CountsPatches(t *testing.T) {
 				a := f.member("a")
 				f.eventually("a serves", func() bool { return a.replica.CheckServing(t.Context()) == nil })
 				f.limitHistory(primaryHistory)
-				a.levelsBehind.Store(tc.levelsBehind)
 				require.NoError(t, a.putBytes("k", 1<<20))
 
 				standby := protocol.UUID("standby")

@@ -46,7 +46,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	// All writes of a batch see the same time.
 	var payload []byte
 	batchRecord := store.NextRecord{
-		Time: e.mapClock.now(), WallClock: e.opts.WallClock(), Clock: e.clock.now(), Level: e.opts.Level(),
+		Time: e.mapClock.now(), WallClock: e.opts.WallClock(), Clock: e.clock.now(),
 	}
 	open := e.open.usage()
 	lacksMemory := false

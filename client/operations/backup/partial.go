@@ -38,7 +38,7 @@ type PartialRestore struct {
 	// Txn executes a transaction on the live map.
 	Txn func(context.Context, kv.Txn) (*kv.TxnResult, error)
 	// Record reports the restore to the monitors, before the first write and after the last. Its failure only adds a note,
-	// because keys can be written without a monitor, and an older one does not know the request.
+	// because keys can be written without a monitor.
 	Record func(context.Context, wire.PartialRestore) error
 	// Progress is as in [Cluster].
 	Progress func(verb, mapName string, done, total int)

@@ -111,7 +111,7 @@ func (m *meter) execute(cmd *executor.Command, args []string, db executor.Databa
 		return rejection
 	}
 
-	p := engine.NewProgram(call, nil)
+	p := engine.NewProgram(call)
 	for conn := m.engine.Connect(patientClient{}); ; {
 		finished, err := conn.Execute(m.tb.Context(), []*engine.Program{p}, false)
 		require.NoError(m.tb, err)

@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"iter"
-	"maps"
 	"strconv"
 	"strings"
 
@@ -19,7 +18,7 @@ import (
 // the messages. A subscriber therefore gets each once, in order and through a failover, whoever made the change.
 //
 // A change in the history has the events of the commands that caused it ([executor.Call.Notify]). One without any comes from
-// a plain SET or DEL, from another protocol, or from below feature level 4, and is named after its result.
+// a plain SET or DEL, or from another protocol, and is named after its result.
 
 // NotificationsSetting is the name of the setting in CONFIG.
 const NotificationsSetting = "notify-keyspace-events"
@@ -117,38 +116,17 @@ func IsNotificationChannel(name string) bool {
 // CheckEventChannel returns a [resp.Failure] if a channel or pattern selects only events that are never sent. name must
 // have passed [executor.CheckChannel].
 func CheckEventChannel(name string) error {
-	if event, isSelected := selectsEvent(name, keyevent.All()); !isSelected {
-		return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is never sent", event)
-	}
-	return nil
-}
-
-// CheckEventChannel is like the function, but also rejects the events that need a later feature level than the cluster's.
-func (c *Conn) CheckEventChannel(name string) error {
-	if err := CheckEventChannel(name); err != nil || c.engine.service.isCurrent.Load() {
-		return err
-	}
-
-	event, selectsWrite := selectsEvent(name, maps.Values(writeEvents))
-	if _, selectsDeletion := selectsEvent(name, maps.Values(deleteEvents)); !selectsWrite && !selectsDeletion {
-		return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is not sent until the cluster's upgrade is finalized", event)
-	}
-	return nil
-}
-
-// selectsEvent returns the part of a channel or pattern that names an event, and reports whether it can get one of events.
-func selectsEvent(name string, events iter.Seq[keyevent.Event]) (pattern string, isSelected bool) {
 	_, pattern, hasEvent := strings.Cut(name, ":")
 	if !strings.HasPrefix(name, "__keyevent") || !hasEvent {
-		return "", true
+		return nil
 	}
 
-	for event := range events {
+	for event := range keyevent.All() {
 		if executor.MatchGlob(pattern, event.String()) {
-			return pattern, true
+			return nil
 		}
 	}
-	return pattern, false
+	return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is never sent", pattern)
 }
 
 var notificationsRead = keyRead{key: redisformat.NotificationsKey}

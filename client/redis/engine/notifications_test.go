@@ -14,7 +14,6 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -107,22 +106,6 @@ func TestNotifications_AreLimitedForOneKeyAndCommit(t *testing.T) {
 			require.Equal(f.T, "event@0:append n", got[len(got)-1])
 		})
 	}
-}
-
-func TestNotifications_NameOnlyResultsBeforeUpgradeIsFinalized(t *testing.T) {
-	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
-		f.Map.SetLevel(protocol.LevelRedisWrites - 1)
-		events, c := listenToEvents(f), f.Connect()
-		c.Do("CONFIG SET notify-keyspace-events EA")
-
-		c.Do("LPUSH l a")
-		require.Equal(f.T, "event@0:rpush l", events())
-		require.Regexp(f.T, "^-UNSUPPORTED the event 'lpush' is not sent until", f.Connect().Do("SUBSCRIBE __keyevent@0__:lpush"))
-
-		f.Map.SetLevel(protocol.LevelRedisWrites)
-		c.Do("LPUSH l b")
-		require.Equal(f.T, "event@0:lpush l", events())
-	})
 }
 
 func TestNotifications_HideInternalKeys(t *testing.T) {

@@ -88,7 +88,7 @@ func (o *offerPolicy) rejects(c executor.Call) bool {
 // MakesOffers reports whether programs are offered to the primary at present. In a full map they are not, because only the
 // proxy knows which share of the reserve each may use.
 func (e *Engine) MakesOffers() bool {
-	return e.options.Release != "" && e.service.isCurrent.Load() && !e.isMapFull() && !e.offers.isPaused()
+	return e.options.Release != "" && !e.isMapFull() && !e.offers.isPaused()
 }
 
 // offerable returns the first programs, as long as they may be offered.

@@ -84,7 +84,7 @@ func (e *Engine) recordNotedPolls(ctx context.Context) (ok bool) {
 	client := impatient{deadline: time.Now().Add(maxPollPassTime)}
 	polls := map[*batch]executor.Poll{}
 	for p := range e.polls.take() {
-		b := &batch{ctx: ctx, client: client, programs: []*Program{NewProgram(p.Call(), nil)}, done: make(chan struct{})}
+		b := &batch{ctx: ctx, client: client, programs: []*Program{NewProgram(p.Call())}, done: make(chan struct{})}
 
 		// The first conflict is often with another proxy's update of the same consumer, which leaves nothing to do.
 		// A reservation and its release would then triple the commits.

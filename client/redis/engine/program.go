@@ -12,8 +12,6 @@ import (
 
 // Program is an [executor.Program] with what the engine has learned from its executions. Its result is provisional until
 // [Conn.Execute] reports it as finished.
-//
-// Its watched keys are shared with the connection. A program other than a transaction marks those that were created.
 type Program struct {
 	executor.Program
 	Cost Cost
@@ -34,10 +32,8 @@ type Program struct {
 	allowanceLeft int64
 }
 
-// NewProgram returns the program for a single command or script. watched is the connection's, and may be nil.
-func NewProgram(call executor.Call, watched executor.WatchSet) *Program {
-	return &Program{Calls: []executor.Call{call}, Watched: watched}
-}
+// NewProgram returns the program for a single command or script.
+func NewProgram(call executor.Call) *Program { return &Program{Calls: []executor.Call{call}} }
 
 // NewTransaction returns the program for EXEC. Its reply is an array with that of each call, or [resp.NullArray] if a
 // key in watched has changed.

@@ -56,14 +56,3 @@ func (p *Program) watchesMissing(key string) bool {
 	watched, ok := p.Watched[key]
 	return ok && watched.Version == executor.Version{}
 }
-
-// noteCreatedKeys marks the watched, missing keys that the program found or created. Below feature level 4, EXEC cannot
-// detect that such a key was deleted again, but must not commit if the client has seen it. If the creation then fails to
-// commit, EXEC aborts needlessly, which is safe.
-func (p *Program) noteCreatedKeys(accesses []executor.Access) {
-	for _, a := range accesses {
-		if p.watchesMissing(a.Item.Key) && a.Item.DiffersFrom(executor.Version{}) {
-			p.Watched[a.Item.Key] = executor.WatchedKey{Version: executor.VersionChanged}
-		}
-	}
-}

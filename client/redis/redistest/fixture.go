@@ -17,9 +17,11 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/appnode/evaluator"
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/offer"
 	"understudy.example/pkg/redis/resp"
@@ -117,8 +119,8 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 	}
 	change(&o)
 	p.Engine = engine.New(o.Engine)
-	if f.Primary != nil {
-		f.Primary.connect(p, o.Engine)
+	if f.Primary != nil && o.Engine.Geometry != (collection.Geometry{}) {
+		f.Primary.Configure(func(primary *evaluator.Options) { primary.Geometry = o.Engine.Geometry })
 	}
 	o.Server.Engine = p.Engine
 	p.Server = server.Endpoint{Server: server.New(o.Server), Users: access.SharedPassword(Password)}

@@ -1,7 +1,6 @@
 package redistest
 
 import (
-	"context"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -9,10 +8,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/appnode/evaluator"
-	"understudy.example/client/redis/engine"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
 )
 
@@ -59,20 +55,6 @@ func (p *Primary) Configure(change func(*evaluator.Options)) {
 	change(&p.options)
 	p.node = evaluator.NewNode(p.options)
 	p.evaluator = p.node.NewEvaluator(zerolog.Nop(), func() { p.Panics.Add(1) })
-}
-
-// connect lets a new proxy learn the feature level, so that it offers its first command too.
-func (p *Primary) connect(proxy *Proxy, o engine.Options) {
-	if o.Geometry != (collection.Geometry{}) {
-		p.Configure(func(primary *evaluator.Options) { primary.Geometry = o.Geometry })
-	}
-
-	latency := proxy.current().latency
-	proxy.SetLatency(0)
-	_, _ = proxy.Engine.Service().Txn(context.Background(), &kv.Txn{Map: protocol.DefaultMap})
-	proxy.SetLatency(latency)
-	proxy.Reads.Store(0)
-	proxy.BytesRead.Store(0)
 }
 
 func (p *Primary) bind(t *kv.Txn) store.Call {

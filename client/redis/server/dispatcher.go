@@ -191,9 +191,9 @@ func (d *dispatcher) submit(cmd *executor.Command, args []string, extraBytes int
 	case d.tx.isOpen:
 		return d.tx.enqueue(call, extraBytes)
 	case cmd.Blocks:
-		d.pipeline.executeBlocking(engine.NewProgram(call, d.tx.watched), d.status.markBlocked)
+		d.pipeline.executeBlocking(engine.NewProgram(call), d.status.markBlocked)
 	default:
-		d.pipeline.add(engine.NewProgram(call, d.tx.watched))
+		d.pipeline.add(engine.NewProgram(call))
 	}
 	return responded{}
 }

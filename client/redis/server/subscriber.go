@@ -118,7 +118,7 @@ func (s *subscriber) checkNotifications(ctx context.Context, cluster *engine.Con
 	}
 
 	for _, name := range names {
-		if err := cluster.CheckEventChannel(name); err != nil {
+		if err := engine.CheckEventChannel(name); err != nil {
 			return err
 		}
 	}

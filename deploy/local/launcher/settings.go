@@ -48,8 +48,6 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, using a secret stored in the directory")
 	fs.BoolVar(&s.quiet, "quiet", false, "disable the three background clients, which continuously write leases and read a key")
 	fs.StringVar(&s.profile, "profile", "", "profile `file` for the nodes (default: a sample person record)")
-	fs.BoolFunc("memory", "replaced by understudy dev",
-		func(string) error { return errors.New("it was replaced by understudy dev: use go run ./client dev") })
 	if err := parseFlags(fs, args); err != nil {
 		return s, err
 	}

@@ -40,7 +40,7 @@ var settingRanges = map[string]string{
 	"heartbeat-expiry":   "Up to 1 h",
 	"retries":            "1 to 100",
 	"retry-interval":     "5 ms to ten times `heartbeat-expiry`",
-	"offers-disabled":    "`true` (from feature level 4), `false`",
+	"offers-disabled":    "`true`, `false`",
 	"paused":             "`true`, `false`",
 }
 

@@ -33,9 +33,11 @@ var storedClusters = []struct {
 	folder      string
 	level       protocol.FeatureLevel
 	stateFormat byte // of the map's snapshot
+	hasCrashes  bool // the registry and the nodes have recorded crashes, and offers are disabled
 }{
 	{folder: "release-0.12.0", level: 3, stateFormat: 11},
 	{folder: "level-4", level: 4, stateFormat: 12},
+	{folder: "release-0.13.0", level: 4, stateFormat: 12, hasCrashes: true},
 }
 
 // patchedText replaces some dots of a string after the snapshot. From feature level 4, the journal has only a patch for that.
@@ -48,6 +50,8 @@ const (
 	snapshottedConfig = "retries=7"
 	loggedConfig      = "replace-after=45m0s"
 )
+
+const offersDisabledConfig = "offers-disabled=true"
 
 // storedContents is what a release read from its own cluster. It is the archive's contents.json.
 type storedContents struct {
@@ -108,6 +112,9 @@ func TestOldFiles_StoredClusterIsIntact(t *testing.T) {
 			if stored.level >= protocol.LevelRedisWrites {
 				requirePatch(t, archive)
 			}
+			if stored.hasCrashes {
+				requireCrashes(t, archive)
+			}
 		})
 		t.Run(stored.folder+"/data directories", func(t *testing.T) {
 			f := startCluster(t, withStoredCluster(archive))
@@ -120,6 +127,9 @@ func TestOldFiles_StoredClusterIsIntact(t *testing.T) {
 			require.NoError(t, err)
 			requireKeys(t, want, f.describeKeys())
 			f.requireStoredRegistry()
+			if stored.hasCrashes {
+				f.requireSettings(offersDisabledConfig)
+			}
 
 			proxy := f.connectRedis("shop", binaries.Client)
 			proxy.replay(t, want.Reads)
@@ -333,6 +343,21 @@ func requirePatch(t *testing.T, archive fs.FS) {
 	}
 	require.True(t, bytes.Contains(journal, []byte(patchedText)))
 	require.False(t, bytes.Contains(journal, []byte("..."+patchedText)))
+}
+
+// requireCrashes checks that the registry's snapshot, its log and a node's identity each have the fields of a crash.
+func requireCrashes(t *testing.T, archive fs.FS) {
+	t.Helper()
+	snapshots, err := fs.Glob(archive, "m1/snapshots/*/state.bin")
+	require.NoError(t, err)
+
+	for file, field := range map[string]string{
+		snapshots[0]:         `"crashed_at"`,
+		"m1/registry.db":     `"primary_crashed"`,
+		"app1/identity.json": `"crashed_at"`,
+	} {
+		require.True(t, bytes.Contains(readStored(t, archive, file), []byte(field)), "%s lacks %s", file, field)
+	}
 }
 
 // hasPages reports whether the collection with the given root has a page in database 0.

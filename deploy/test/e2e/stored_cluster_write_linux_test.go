@@ -46,7 +46,6 @@ func TestStoredCluster_Write(t *testing.T) {
 	}
 	w := clusterWriter{newFixture(t, withPrevious), previous.Client}
 
-	w.writeRegistry()
 	proxy := w.connectRedis("shop", w.cli)
 	w.writeBeforeSnapshot(proxy)
 	w.snapshotMap()
@@ -54,6 +53,7 @@ func TestStoredCluster_Write(t *testing.T) {
 
 	contents := storedContents{Reads: w.recordReads(proxy)}
 	w.stopProxy()
+	w.writeRegistry() // It comes last, because the primary declines offers after a crash.
 	contents.Time = time.Now()
 	contents.Keys = w.describeKeys()
 	w.must("backup", "save", filepath.Join(w.Dir(), "backup.jsonl.gz"))
@@ -96,10 +96,11 @@ func (w clusterWriter) awaitSlowly(what string, cond func() bool) {
 	}
 }
 
-// writeRegistry adds a user and a setting both before and after a snapshot of the registry.
+// writeRegistry adds a user, a setting and a crash both before and after a snapshot of the registry.
 func (w clusterWriter) writeRegistry() {
 	w.must("user", "add", "shop", "--can", "write", "--map", "default", "--write-login", filepath.Join(w.Dir(), "shop.login"))
-	w.must("config", "set", snapshottedConfig)
+	w.must("config", "set", snapshottedConfig, offersDisabledConfig)
+	w.crashPrimary()
 	for i := range registryCommands {
 		w.must("config", "set", fmt.Sprintf("replace-after=%dm", 10+i%2))
 	}
@@ -112,6 +113,21 @@ func (w clusterWriter) writeRegistry() {
 
 	w.must("user", "add", "audit", "--can", "read", "--write-login", filepath.Join(w.Dir(), "audit.login"))
 	w.must("config", "set", loggedConfig)
+	w.crashPrimary()
+
+	// The history counts the keys of a partial restore.
+	backup := filepath.Join(w.t.TempDir(), "backup.jsonl")
+	w.must("backup", "save", backup)
+	w.must("put", "native", "overwritten")
+	w.must("backup", "restore", backup, "--key", "native", "--overwrite")
+}
+
+func (w clusterWriter) crashPrimary() {
+	before := w.awaitServing()
+	w.kill(before.Primary)
+	w.awaitSuccessor(before)
+	w.start(before.Primary)
+	w.awaitConverged()
 }
 
 func (w clusterWriter) writeBeforeSnapshot(c redisConn) {
@@ -289,6 +305,8 @@ func (w clusterWriter) recordReads(c redisConn) (commands []storedCommand) {
 		case "stream":
 			record("XRANGE", key, "-", "+")
 			record("XLEN", key)
+			record("XINFO", "STREAM", key)
+			record("XINFO", "GROUPS", key)
 			if strings.HasSuffix(key, ":stream") {
 				record("XPENDING", key, "workers")
 			}

@@ -56,7 +56,6 @@ func TestWebUI_ShowsWholeValues(t *testing.T) {
 	p.checkBitmap()
 	p.checkCommands()
 	p.checkExpiry()
-	p.checkOlderServer()
 	require.Empty(t, p.consoleErrors())
 }
 
@@ -159,22 +158,4 @@ func (p valuesPage) checkExpiry() {
 	o = p.cluster.client("put", "session", "v", "--map", "shop", "--ttl", "1s")
 	require.Zero(p.t, o.code, o.stderr)
 	p.await("#key-facts", "This key no longer exists. This was its value")
-}
-
-// checkOlderServer hides what 0.12.0 does not send. The CLI's own web UI can be newer than the cluster.
-func (p valuesPage) checkOlderServer() {
-	run[bool](p.browserTab, `(realFetch => Boolean(window.fetch = async (...request) => {
-		const body = await (await realFetch(...request)).json();
-		delete body.open?.preview?.page;
-		delete body.open?.window;
-		return Response.json(body);
-	}))(fetch)`)
-
-	p.open("set")
-	p.await("#key-position", "Showing the first 100 of 250 members. Paging needs a later release")
-	require.Empty(p.t, p.text("#key-tools"))
-
-	p.open("report")
-	p.click("Show all")
-	p.await("#viewer-error", "the server needs a later release")
 }

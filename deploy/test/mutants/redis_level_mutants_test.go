@@ -8,12 +8,9 @@ import (
 
 // TestRedisLevelMutants covers what feature level 4 adds to transactions.
 func TestRedisLevelMutants(t *testing.T) {
-	caughtBy(t, redisEngine, "TestLevel_",
-		mutant.One("a proxy waits for the level", redisEngine+"/level.go", ">= protocol.LevelRedisWrites", "<= protocol.LevelRedisWrites"))
-	caughtBy(t, "./pkg/store", "TestEvents_",
-		mutant.One("a record waits for the level", "pkg/store/evaluate.go", " && next.Level >= protocol.LevelRedisWrites", ""))
+	caughtBy(t, "./client/proxy", "TestFloorGuard_",
+		mutant.One("a proxy checks the level", "client/proxy/floor.go", "< protocol.MinLevel {", "< 0 {"))
 	caughtBy(t, "./pkg/store", "TestPatch_",
-		mutant.One("a patch waits for the level", "pkg/store/patch.go", "if !c.keepsPatches {", "if false {"),
 		mutant.One("a patch's result is verified", "pkg/kv/patch.go",
 			"|| checksum(value.String()) !=", "|| false && checksum(value.String()) !="))
 	caughtBy(t, "./appnode/internal/replica", "TestBatch_CountsResultsOfPatches",

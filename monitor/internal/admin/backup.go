@@ -179,9 +179,6 @@ func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, er
 			return nil, err
 		}
 	}
-	if msg.Metadata != nil {
-		msg.Metadata.Settings.OffersDisabled = false // The command ignores it, and an older monitor would halt on it.
-	}
 	end := &registry.EndRestore{
 		Maps: msg.Maps, Metadata: msg.Metadata, Regrant: msg.Regrant, Abort: msg.Abort, By: req.operator,
 	}

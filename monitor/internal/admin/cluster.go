@@ -31,11 +31,6 @@ func configure(ctx context.Context, req *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if next.OffersDisabled && !old.OffersDisabled && req.Store.State().FeatureLevel < protocol.LevelRedisWrites {
-		return nil, problem.Errorf(problem.UnsupportedVersion,
-			"offers-disabled needs feature level %d, and no offers are accepted below it: "+
-				"run understudy cluster finish-upgrade first", protocol.LevelRedisWrites)
-	}
 
 	// DecidedOn makes this a compare-and-swap, which fails if another request has changed the settings in the meantime.
 	set := &registry.SetSettings{Settings: next, Expected: &old, Force: req.queryFlag("force")}

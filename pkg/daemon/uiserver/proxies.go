@@ -7,7 +7,6 @@ import (
 	"al.essio.dev/pkg/shellescape"
 
 	"understudy.example/pkg/diagnose"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -101,9 +100,7 @@ func redisCLI(p wire.ProxyActivity) string {
 		cli += " -h " + a.IP.String()
 	}
 	cli += fmt.Sprint(" -p ", p.Traffic.Port)
-
-	// A proxy of 0.12.0 reports only its port. With a login file, it has a password by default.
-	if a.HasPassword || (!a.IP.IsValid() && p.User != protocol.RootUser) {
+	if a.HasPassword {
 		cli += " --askpass"
 	}
 	return cli

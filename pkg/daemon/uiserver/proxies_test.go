@@ -19,11 +19,10 @@ func TestRedisCLI_SuitsReportedAccess(t *testing.T) {
 		access wire.ProxyAccess
 		want   string
 	}{
-		"no password":    {wire.ProxyAccess{IP: loopback}, "redis-cli -p 7379"},
-		"password":       {wire.ProxyAccess{IP: netip.IPv6Loopback(), HasPassword: true}, "redis-cli -h ::1 -p 7379 --askpass"},
-		"socket":         {wire.ProxyAccess{Socket: "/run/shop-1.sock"}, "redis-cli -s /run/shop-1.sock"},
-		"installed":      {wire.ProxyAccess{Service: "shop", IP: loopback}, "sudo understudy redis cli shop --"},
-		"version 0.12.0": {wire.ProxyAccess{}, "redis-cli -p 7379 --askpass"},
+		"no password": {wire.ProxyAccess{IP: loopback}, "redis-cli -p 7379"},
+		"password":    {wire.ProxyAccess{IP: netip.IPv6Loopback(), HasPassword: true}, "redis-cli -h ::1 -p 7379 --askpass"},
+		"socket":      {wire.ProxyAccess{Socket: "/run/shop-1.sock"}, "redis-cli -s /run/shop-1.sock"},
+		"installed":   {wire.ProxyAccess{Service: "shop", IP: loopback}, "sudo understudy redis cli shop --"},
 	} {
 		tc.access.DropUnsafe()
 		p := wire.ProxyActivity{User: "shop", Access: tc.access, Traffic: &wire.ProxyTraffic{Port: 7379}}

@@ -27,7 +27,7 @@ type Promote struct {
 	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, or its disk is full or
 	// failed.
 	PrimaryDegraded bool `json:"primary_degraded,omitempty"`
-	// PrimaryCrashed is set if the old primary may have crashed or hung. It needs [protocol.LevelRedisWrites].
+	// PrimaryCrashed is set if the old primary may have crashed or hung.
 	PrimaryCrashed bool `json:"primary_crashed,omitzero"`
 
 	// The remaining fields are copied to the [HistoryEvent].
@@ -137,7 +137,7 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	config = config.Clone()
 	config.Epoch++
 	config.ForcedEpoch, config.Pinned = config.Epoch, true
-	if reg.FeatureLevel >= protocol.LevelRedisWrites {
+	if reg.FeatureLevel >= protocol.LevelRedisWrites { // Older log entries must still apply as they did.
 		config.CrashedAt = at
 	}
 	config.Primary = f.Primary

@@ -110,7 +110,7 @@ func (m *Map) SetReserve(n int64) {
 	m.data.SetReserve(store.Reserve{Bytes: n})
 }
 
-// SetLevel sets the cluster's feature level, which is initially the highest.
+// SetLevel sets the feature level that responses report, which is initially the highest.
 func (m *Map) SetLevel(level protocol.FeatureLevel) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -197,7 +197,6 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 		Time:      m.created.UnixNano() + int64(time.Since(m.created)),
 		WallClock: time.Now(),
 		Clock:     m.expiryClock(),
-		Level:     m.level,
 	}
 	if t.IsCall() && m.Bind != nil {
 		next.Call = m.Bind(t)

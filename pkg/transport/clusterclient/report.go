@@ -193,7 +193,7 @@ func (c *Cluster) sendReport(ctx context.Context, timeout time.Duration, monitor
 }
 
 // ReportProxy sends report to every monitor and node that the client knows, because any of them may serve the status.
-// It ignores failures, such as the 404 of an older node, since the next report replaces this one.
+// It ignores failures, since the next report replaces this one.
 func (c *Cluster) ReportProxy(ctx context.Context, report wire.ProxyReport) {
 	if route, _ := c.routes.get(report.Map); route.RejectReason != "" || c.routes.lastResponder() == "" {
 		return // The login may be wrong, so each report could add an entry to the audit log.

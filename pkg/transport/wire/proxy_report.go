@@ -9,8 +9,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// PathProxyReport is where a local proxy posts a [ProxyReport] to every monitor and node. A node of 0.12.0
-// responds with 404.
+// PathProxyReport is where a local proxy posts a [ProxyReport] to every monitor and node.
 const PathProxyReport = "/v1/proxy-report"
 
 const (
@@ -32,7 +31,7 @@ type ProxyReport struct {
 	Access  ProxyAccess    `json:"access,omitzero"`
 }
 
-// ProxyAccess describes how redis-cli connects to a proxy on that proxy's machine. A proxy of 0.12.0 sends none.
+// ProxyAccess describes how redis-cli connects to a proxy on that proxy's machine.
 //
 // It does not name the password file, because a forged report could then make an administrator's command send any file
 // to the forger's port.

@@ -30,7 +30,7 @@ export function renderApplications(status, meter) {
   setText(
     byId("applications-partial"),
     `${reporter} cannot reach a monitor, so it shows what it knows itself. A proxy that does not report to ` +
-      `${reporter}, such as one of version 0.12.0, may be serving although it is missing here or has no figures.`,
+      `${reporter} may be serving although it is missing here or has no figures.`,
   );
 }
 

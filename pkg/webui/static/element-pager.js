@@ -47,7 +47,7 @@ export class ElementPager {
     if (part("lookup").reportValidity()) this.#select(text ? { lookup: text } : {});
   }
 
-  // render shows a key's rows, if it has any. A server of 0.12.0 sends the first ones, and no page.
+  // render shows a key's rows, if it has any.
   render({ collection, preview = {} }) {
     const { page, rows = [], error } = preview;
     const { cursor, lookup } = this.#selection;
@@ -67,17 +67,14 @@ export class ElementPager {
     part("next").disabled = !page || ranks.includes(collection.length - 1);
     part("last").disabled = ranks.includes(collection?.length - 1);
 
-    const hasTable = Boolean(preview.columns);
-    setText(part("position"), hasTable ? this.#describe(collection, rows.length, page) : "");
+    setText(part("position"), page ? this.#describe(collection, rows.length, page) : "");
   }
 
   #describe(collection, count, page) {
-    if (page && this.#selection.lookup) return count ? "" : `There is no such ${elementNoun(collection.type)}.`;
+    if (this.#selection.lookup) return count ? "" : `There is no such ${elementNoun(collection.type)}.`;
     if (count === collection.length) return "";
 
     const total = describeLength(collection);
-    if (!page) return `Showing the first ${count} of ${total}. Paging needs a later release on the server.`;
-
     const first = Math.min(...page.ranks);
     if (first === 0) return `Showing the first ${count} of ${total}.`;
     return `Showing ${(first + 1).toLocaleString("en")} to ${(first + count).toLocaleString("en")} of ${total}.`;

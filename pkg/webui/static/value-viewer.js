@@ -68,17 +68,15 @@ export class ValueViewer {
     const response = await fetchJSON(path, timeout, { signal }).catch((e) => e);
     if (controller.signal.aborted) return;
 
-    const page = response.open?.window;
-    if (!page) {
-      const reason = response instanceof Error ? response.message : "the server needs a later release";
-      setText(part("error"), `Cannot show this value: ${reason}.`);
+    if (response instanceof Error) {
+      setText(part("error"), `Cannot show this value: ${response.message}.`);
       if (part("text").hidden) setText(part("position"), "");
       return;
     }
 
     this.#offset = offset;
-    this.#page = page;
-    this.#render(page, isHex);
+    this.#page = response.open.window;
+    this.#render(this.#page, isHex);
   }
 
   #render(page, isHex) {

@@ -7,10 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -77,26 +74,6 @@ func TestOffers_AreSuspendedOnlyByUnplannedFailovers(t *testing.T) {
 			})
 		})
 	}
-}
-
-// A monitor of the previous release would halt on the fields that guard offers.
-func TestOffers_GuardsWaitForFeatureLevel(t *testing.T) {
-	framework.SkipInShortSuite(t)
-	t.Parallel()
-
-	o := framework.Options{Nodes: 2, Node: func(_ string, o *appnode.Options) {
-		o.Build.FeatureLevel = protocol.LevelRedisWrites - 1
-	}}
-	framework.WithCluster(t, o, func(t *testing.T, c *framework.Cluster) {
-		time.Sleep(framework.LevelPropagationTime)
-		resp := c.Admin.Send(http.MethodPatch, wire.PathConfig, `{"offers_disabled":true}`)
-		require.Equal(t, problem.UnsupportedVersion, resp.Code())
-
-		primary, standby := c.Roles()
-		c.Nodes.Crash(primary)
-		c.WaitInSync(standby)
-		require.Zero(t, c.Logs.Count(offersSuspended))
-	})
 }
 
 func TestOffers_CanBeDisabled(t *testing.T) {
