@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/internal/datadir"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"

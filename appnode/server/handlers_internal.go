@@ -10,7 +10,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/appnode/internal/replica"
-	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"

@@ -14,7 +14,7 @@ import (
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/daemon/httpapi"
+	"understudy.example/pkg/api/httpapi"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"

@@ -12,8 +12,8 @@ import (
 	"unicode"
 
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/api/httpd"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/access"

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/relay"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/testkit/memnet"
@@ -52,13 +53,13 @@ func withRelay(t *testing.T, test func(f *relayFixture)) {
 		defer f.running.Wait()
 		defer cancel()
 
-		relay := Relay{Dial: func(ctx context.Context, from string) (net.Conn, error) {
+		r := relay.Relay{Dial: func(ctx context.Context, from string) (net.Conn, error) {
 			return network.Host(cmp.Or(from, "host")).Dial(ctx, "tcp", relaySocketAddress)
 		}}
 		ln := f.listen(relayAddress)
 		relayCtx, signal := context.WithCancel(ctx)
 		var relayRunning sync.WaitGroup
-		relayRunning.Go(func() { relay.Run(relayCtx, ln) })
+		relayRunning.Go(func() { r.Run(relayCtx, ln) })
 
 		f.stopRelay = func() time.Duration {
 			start := time.Now()
@@ -190,7 +191,7 @@ func TestRelay_GivesNoJobToDeadWorker(t *testing.T) {
 }
 
 func TestRelay_WaitsForSocket(t *testing.T) {
-	for delay, want := range map[time.Duration]string{relayDialTimeout - time.Second: "+OK\r\n", relayDialTimeout + time.Second: ""} {
+	for delay, want := range map[time.Duration]string{relay.DialTimeout - time.Second: "+OK\r\n", relay.DialTimeout + time.Second: ""} {
 		withRelay(t, func(f *relayFixture) {
 			client := f.send(relayAddress, "QUIT\r\n")
 			time.Sleep(delay)
@@ -202,8 +203,8 @@ func TestRelay_WaitsForSocket(t *testing.T) {
 
 // The application connects only after the signal, and stays for a while.
 func TestRelay_StopsAfterItsClients(t *testing.T) {
-	const arrival = relayIdleTime - time.Second
-	for stay, want := range map[string]time.Duration{"10": arrival + 10*time.Second + relayIdleTime, "100": maxRelayStopTime} {
+	const arrival = relay.IdleTime - time.Second
+	for stay, want := range map[string]time.Duration{"10": arrival + 10*time.Second + relay.IdleTime, "100": relay.MaxStopTime} {
 		withRelay(t, func(f *relayFixture) {
 			f.startProxy()
 			f.running.Go(func() {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/client/relay"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/logs"
 )
@@ -40,8 +41,8 @@ const (
 // relayUsage is the listener of the relay's socket. It notices that a Compose project has left the proxy, which happens if
 // the project is started without its override, and so runs its old Redis again. It is safe for concurrent use.
 //
-// The clients' connections cannot show that, because an idle PHP application has none. Each [Relay] therefore keeps a
-// connection of its own open, its announcement. Accept keeps those from the server, so they count toward none of its limits.
+// The clients' connections cannot show that, because an idle PHP application has none. Each [relay.Relay] therefore
+// keeps a connection of its own open, its announcement. Accept hides those from the server, so they count toward no limit.
 type relayUsage struct {
 	net.Listener
 	file string // empty without a state directory
@@ -82,7 +83,7 @@ func (u *relayUsage) Accept() (net.Conn, error) {
 			return nil, err
 		}
 
-		if peer := conn.RemoteAddr(); peer == nil || !strings.HasPrefix(peer.String(), announcementPrefix) {
+		if peer := conn.RemoteAddr(); peer == nil || !strings.HasPrefix(peer.String(), relay.AnnouncementPrefix) {
 			return conn, nil
 		}
 		u.holdAnnouncement(conn)

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"crypto/rand"
 	"errors"
 	"io"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/relay"
 	"understudy.example/pkg/testkit/testenv"
 )
 
@@ -21,10 +23,10 @@ func TestRelayUsage_RecognizesAnnouncementOnRealSocket(t *testing.T) {
 	u := newRelayUsage(ln, "", zerolog.Nop())
 	defer u.Close()
 
-	announcement, err := DialRelaySocket(path)(t.Context(), announcementAddress())
+	announcement, err := relay.DialSocket(path)(t.Context(), relay.AnnouncementPrefix+"-"+rand.Text())
 	require.NoError(t, err)
 	defer announcement.Close()
-	client, err := DialRelaySocket(path)(t.Context(), "")
+	client, err := relay.DialSocket(path)(t.Context(), "")
 	require.NoError(t, err)
 	_, err = io.WriteString(client, "PING")
 	require.NoError(t, errors.Join(err, client.Close()))

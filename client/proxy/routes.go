@@ -10,10 +10,10 @@ import (
 	"github.com/go-chi/chi/v5/middleware"
 
 	"understudy.example/client/redis/server"
+	"understudy.example/pkg/api/etcdapi"
+	"understudy.example/pkg/api/httpapi"
+	"understudy.example/pkg/api/httpd"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/etcdapi"
-	"understudy.example/pkg/daemon/httpapi"
-	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/quota"

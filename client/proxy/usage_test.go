@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"understudy.example/client/redis/server"
+	"understudy.example/client/relay"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -220,7 +221,7 @@ func TestUsage_LimitsAnnouncements(t *testing.T) {
 		f.startProxy()
 
 		for i := 1; i <= maxAnnouncements+1; i++ {
-			conn, err := f.network.Host(fmt.Sprint(announcementPrefix, i)).Dial(f.ctx, "tcp", relaySocketAddress)
+			conn, err := f.network.Host(fmt.Sprint(relay.AnnouncementPrefix, i)).Dial(f.ctx, "tcp", relaySocketAddress)
 			require.NoError(f.t, err)
 			defer conn.Close()
 

@@ -8,10 +8,10 @@ import (
 	"strconv"
 	"time"
 
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"

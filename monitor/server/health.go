@@ -9,10 +9,10 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/monitor/internal/hook"
+	"understudy.example/pkg/api/uiserver"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/uiserver"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/secure"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/sys/quota"
 )
 

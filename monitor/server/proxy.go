@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"understudy.example/pkg/daemon/endpoint"
-	"understudy.example/pkg/daemon/etcdapi"
+	"understudy.example/pkg/api/endpoint"
+	"understudy.example/pkg/api/etcdapi"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/routing"
 )

@@ -6,8 +6,8 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 

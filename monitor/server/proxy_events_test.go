@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -9,12 +9,12 @@ import (
 
 	"github.com/go-chi/chi/v5"
 
-	"understudy.example/pkg/daemon/endpoint"
-	"understudy.example/pkg/daemon/proxyreports"
-	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/api/endpoint"
+	"understudy.example/pkg/api/uiserver"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/proxyreports"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/heartbeat"
 	"understudy.example/pkg/transport/rpc"

@@ -7,7 +7,7 @@
 //
 // The HTTP server is in package httpd, and the routes common to both binaries are in package endpoint.
 //
-// The package may import the rest of pkg, except the library and the test helpers.
+// The package may import pkg/transport and the layers below it.
 package daemon
 
 import (

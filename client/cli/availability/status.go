@@ -6,7 +6,7 @@ import (
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 

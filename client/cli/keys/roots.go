@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/understudy"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/understudy"
 )
 

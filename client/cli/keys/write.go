@@ -8,7 +8,7 @@ import (
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/understudy"
 )
 

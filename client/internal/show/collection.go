@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // Collection prints the summary of a Redis collection, and a table of its first elements.

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/daemon/eventlog"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/diagnose"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )

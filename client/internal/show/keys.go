@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 )
 
 // Value returns the JSON form of a value: a string, or {"base64": "…"} if it is not valid UTF-8.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/collection"
 )
 
 // CorruptCollection is a Redis collection that was already unreadable when it was saved. It does not fail [Check], because

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // collectionCopy is the progress of a [PartialRestore] with one Redis collection that has pages.

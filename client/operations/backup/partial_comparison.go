@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 )
 
 // liveState is how a live key compares with the backup's.

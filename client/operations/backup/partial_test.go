@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/wire"
 )

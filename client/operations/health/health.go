@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/operations/host"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )

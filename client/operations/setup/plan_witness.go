@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"understudy.example/client/operations/host"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )

@@ -14,8 +14,8 @@ import (
 	"understudy.example/client/redis/engine"
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 )

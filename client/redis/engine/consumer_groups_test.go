@@ -12,7 +12,7 @@ import (
 
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/testkit/testsize"
 )
 

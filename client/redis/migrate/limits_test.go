@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 func codesOf(r Report) (codes []Code) {

@@ -12,7 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/etcdapi"
+	"understudy.example/pkg/api/etcdapi"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"

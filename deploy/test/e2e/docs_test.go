@@ -33,7 +33,7 @@ var referencePatterns = []*regexp.Regexp{
 
 // guidesBesideCode are the pages for users that are not in docs.
 var guidesBesideCode = []string{
-	"README.md", "client/README.md", "deploy/helm/README.md", "pkg/daemon/etcdapi/README.md", "pkg/understudy/README.md",
+	"README.md", "client/README.md", "deploy/helm/README.md", "pkg/api/etcdapi/README.md", "pkg/understudy/README.md",
 	"pkg/understudy/examples/README.md", "deploy/container/README.md",
 }
 

@@ -24,7 +24,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file tests the advice on load balancers in docs/http-api.md and pkg/daemon/etcdapi/README.md.
+// This file tests the advice on load balancers in docs/http-api.md and pkg/api/etcdapi/README.md.
 
 // proxySite holds the files of a proxy in front of a cluster, and of the user shop.
 type proxySite struct {
@@ -56,7 +56,7 @@ func (s *proxySite) recipe(text string) string {
 	return strings.NewReplacer(
 		"bind :443", "bind "+s.address,
 		"10.0.0.1", s.hosts["app1"].Address(), "10.0.0.2", s.hosts["app2"].Address(),
-	).Replace(markdown.Containing(s.t, document(s.t, "pkg/daemon/etcdapi/README.md"), text)[0])
+	).Replace(markdown.Containing(s.t, document(s.t, "pkg/api/etcdapi/README.md"), text)[0])
 }
 
 func (s *proxySite) startProxy(begin func(*exec.Cmd) error, program string, args ...string) {

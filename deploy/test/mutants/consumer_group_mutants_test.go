@@ -8,7 +8,7 @@ import (
 
 func TestRedisConsumerGroupMutants(t *testing.T) {
 	const (
-		collection = "./pkg/kv/collection"
+		collection = "./pkg/redis/collection"
 		commands   = "./pkg/redis/commands"
 	)
 

@@ -9,7 +9,7 @@ import (
 
 // keyBrowserMutants returns the mutants for the key browser's folders and escaped values.
 func keyBrowserMutants() []mutant.Mutant {
-	const folders, excerpt = "pkg/daemon/uiserver/folders.go", "pkg/daemon/uiserver/excerpt.go"
+	const folders, excerpt = "pkg/api/uiserver/folders.go", "pkg/api/uiserver/excerpt.go"
 	return []mutant.Mutant{
 		mutant.One("counting reads one key", folders, "Limit: 1,", "Limit: 0,"),
 		mutant.One("a merged folder hides no key", folders, "len(others) == 0", "len(others) <= 1"),
@@ -18,5 +18,5 @@ func keyBrowserMutants() []mutant.Mutant {
 }
 
 func TestKeyBrowserMutants(t *testing.T) {
-	mutanttest.Run(t, keyBrowserMutants(), mutant.Trial{Package: "./pkg/daemon/uiserver", Tests: "^Test(Folders|Excerpt)_"}, nil)
+	mutanttest.Run(t, keyBrowserMutants(), mutant.Trial{Package: "./pkg/api/uiserver", Tests: "^Test(Folders|Excerpt)_"}, nil)
 }

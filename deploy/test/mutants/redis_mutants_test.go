@@ -65,10 +65,10 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// Pages never change.
 	caughtBy(t, redisEngine, "TestPageCache_IsNeverStale",
-		mutant.One("each commit names its pages anew", "pkg/kv/collection/format.go", "Batch: newIDAt(key, revision)", "Batch: 1"))
+		mutant.One("each commit names its pages anew", "pkg/redis/collection/format.go", "Batch: newIDAt(key, revision)", "Batch: 1"))
 	caughtBy(t, redisEngine, "TestPages_SurviveRepeatedRandomNumbers",
-		mutant.One("IDs depend on the revision", "pkg/kv/collection/collection.go", "uint64(revision)", "0"),
-		mutant.One("the first pages get a new ID", "pkg/kv/collection/format.go", "e.hasPages && !c.HasPages()", "false"))
+		mutant.One("IDs depend on the revision", "pkg/redis/collection/collection.go", "uint64(revision)", "0"),
+		mutant.One("the first pages get a new ID", "pkg/redis/collection/format.go", "e.hasPages && !c.HasPages()", "false"))
 
 	// An outage delays a program, but does not fail it.
 	caughtBy(t, redisServer, "TestOutage_DelaysCommands",
@@ -168,7 +168,7 @@ func TestRedisTrialMutants(t *testing.T) {
 
 func TestRedisLargeMemberMutants(t *testing.T) {
 	const (
-		pkg  = "./pkg/kv/collection"
+		pkg  = "./pkg/redis/collection"
 		file = pkg + "/sorted_set.go"
 	)
 	caughtBy(t, pkg, "TestLargeMember_",
@@ -229,7 +229,7 @@ func TestRedisLargeMessageMutants(t *testing.T) {
 	caughtBy(t, redisEngine, "TestLargeMessage_",
 		mutant.One("a failed read repeats the event", file, "values := make(", "f.request = next; values := make("),
 		mutant.One("deleted pages are read from the history", file, ", At: at}", "}"),
-		mutant.One("the pages are in a database's folder", "pkg/kv/collection/layout.go", "redisformat.DatabaseFolder(0))", `"")`))
+		mutant.One("the pages are in a database's folder", "pkg/redis/collection/layout.go", "redisformat.DatabaseFolder(0))", `"")`))
 }
 
 func TestRedisFullMapMutants(t *testing.T) {

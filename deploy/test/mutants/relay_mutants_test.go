@@ -12,5 +12,5 @@ func TestRelayMutants(t *testing.T) {
 		mutant.One("the socket serves no HTTP", proxy+"/proxy.go",
 			"p.serveRelay(servers, *sockets.Relay, sockets.settings)", "p.serveClients(servers, *sockets.Relay)"),
 		mutant.One("it checks the password", proxy+"/relay_socket.go", "len(s.Passwords) > 0,", "false,"),
-		mutant.One("the proxy learns that a client has left", proxy+"/relay.go", "closeWrite(proxy)", ""))
+		mutant.One("the proxy learns that a client has left", "client/relay/relay.go", "closeWrite(proxy)", ""))
 }

@@ -19,7 +19,7 @@ import (
 
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/transport/clusterclient"
 	"understudy.example/pkg/transport/invalidation"
 	"understudy.example/pkg/transport/secure"

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // In these commands, "@" is a value that is often large, and "#" a small number. Names in lower case are long keys.

@@ -23,7 +23,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/monitor/failover"
-	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"

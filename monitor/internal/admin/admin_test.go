@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"understudy.example/monitor/failover"
-	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/monitor/failover"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"

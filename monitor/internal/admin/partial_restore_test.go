@@ -9,7 +9,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/eventlog"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"understudy.example/monitor/failover"
-	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"

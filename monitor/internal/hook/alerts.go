@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"

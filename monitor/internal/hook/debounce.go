@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 )
 
 func finding(code diagnose.Code, node string) diagnose.Finding {

@@ -12,11 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
+	"understudy.example/pkg/status/eventlog"
 )
 
 var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/redis/ascii"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )

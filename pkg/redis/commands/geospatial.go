@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/geo"
 	"understudy.example/pkg/redis/keyevent"

@@ -5,7 +5,7 @@ import (
 	"iter"
 	"slices"
 
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/geo"
 	"understudy.example/pkg/redis/resp"

@@ -3,8 +3,8 @@ package commands
 import (
 	"slices"
 
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/redis/ascii"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"

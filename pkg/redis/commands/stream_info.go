@@ -5,8 +5,8 @@ import (
 	"math"
 	"strconv"
 
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/redis/ascii"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/redis/ascii"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"

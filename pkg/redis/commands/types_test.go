@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"understudy.example/client/redis/redistest"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // These tests show each command once. deploy/test/redis compares their options and errors with Redis.

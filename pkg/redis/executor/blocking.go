@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // Wait describes what a blocking command has found missing.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
 )

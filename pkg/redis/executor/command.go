@@ -1,7 +1,7 @@
 package executor
 
 import (
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
 )

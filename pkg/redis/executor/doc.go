@@ -23,5 +23,5 @@
 //     whole collection is unchanged, and cached pages are never stale (pages.go).
 //   - All work and memory count toward the limits (step_limit.go).
 //
-// The package may import resp, keyevent, presence and package kv.
+// The package may import collection, resp, keyevent, presence and package kv.
 package executor

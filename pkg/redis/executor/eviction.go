@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/resp"
 )
 

@@ -2,7 +2,7 @@ package executor
 
 import (
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/resp"
 )
 

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/redis/ascii"
+	"understudy.example/pkg/redis/collection"
 )
 
 // Listing is a request for the names in a database that match a pattern.

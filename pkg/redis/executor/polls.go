@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/resp"
 )
 

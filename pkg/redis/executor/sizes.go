@@ -2,7 +2,7 @@ package executor
 
 import (
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // Overhead estimates the bytes that a write adds to the commit or the undo log, beyond what [Usage.Written] counts.

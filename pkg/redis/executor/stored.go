@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 )
 
 // Version identifies the stored state of a key. The revision is not enough, because a touch changes only the deadline.

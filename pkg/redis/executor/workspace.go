@@ -4,8 +4,8 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/presence"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 )

@@ -47,8 +47,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 

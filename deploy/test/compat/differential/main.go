@@ -27,7 +27,7 @@ func main() {
 	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()%1e6), "`seed` of the first round")
 	kills := flag.Bool("kills", true, "kill the primary in rounds with odd seeds")
 	reduce := flag.Duration("reduce", time.Minute, "maximum `time` to spend minimizing a mismatch")
-	differences := flag.String("differences", "../../../../pkg/daemon/etcdapi/README.md", "`page` that documents the allowed differences")
+	differences := flag.String("differences", "../../../../pkg/api/etcdapi/README.md", "`page` that documents the allowed differences")
 	flag.Parse()
 	if err := checkAllowed(*differences); err != nil {
 		log.Fatal(err)

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/etcdapi"
+	"understudy.example/pkg/api/etcdapi"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"

@@ -11,8 +11,8 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )

@@ -16,7 +16,7 @@ import (
 
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

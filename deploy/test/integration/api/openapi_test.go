@@ -26,7 +26,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/httpapi"
+	"understudy.example/pkg/api/httpapi"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"

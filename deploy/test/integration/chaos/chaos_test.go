@@ -14,8 +14,8 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
 )

@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/testkit/history"
 	"understudy.example/pkg/transport/wire"
 )

@@ -9,8 +9,8 @@ import (
 
 	health "understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )

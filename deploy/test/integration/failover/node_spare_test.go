@@ -15,10 +15,10 @@ import (
 
 	"understudy.example/appnode/replication"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/memnet"
 )
 

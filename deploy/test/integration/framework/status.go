@@ -10,8 +10,8 @@ import (
 
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/internal/cluster"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/requeststats"
 	"understudy.example/pkg/transport/wire"
 )

@@ -14,8 +14,8 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 

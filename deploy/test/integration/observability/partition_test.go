@@ -9,7 +9,7 @@ import (
 
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/webui"
 )
 

@@ -17,9 +17,9 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/wire"
 )

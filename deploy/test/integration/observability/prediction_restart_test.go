@@ -13,7 +13,7 @@ import (
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )

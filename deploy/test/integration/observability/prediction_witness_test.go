@@ -16,7 +16,7 @@ import (
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/monitor/witness"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )
 

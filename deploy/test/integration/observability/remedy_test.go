@@ -15,8 +15,8 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

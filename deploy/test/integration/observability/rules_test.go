@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/api/uiserver"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )

@@ -11,7 +11,7 @@ import (
 
 	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

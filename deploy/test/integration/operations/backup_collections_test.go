@@ -19,9 +19,9 @@ import (
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/transport/wire"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"understudy.example/client/operations/backup"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/api/uiserver"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"

@@ -14,8 +14,8 @@ import (
 
 	"understudy.example/client/operations/setup"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"

@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/api/uiserver"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 )

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// TestDocumentedLimits checks each per-request limit in pkg/daemon/etcdapi/README.md: the largest accepted request, the smallest
+// TestDocumentedLimits checks each per-request limit in pkg/api/etcdapi/README.md: the largest accepted request, the smallest
 // rejected one, and the error message. The numbers are copied from the document.
 func TestDocumentedLimits(t *testing.T) {
 	reads := func(n int) (ops []*pb.RequestOp) {

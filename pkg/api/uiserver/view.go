@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"

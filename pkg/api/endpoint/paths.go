@@ -14,8 +14,8 @@ import (
 	"github.com/go-chi/chi/v5"
 	"github.com/go-chi/chi/v5/middleware"
 
+	"understudy.example/pkg/api/httpapi"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/httpapi"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/access"

@@ -1,4 +1,7 @@
-package proxy
+// Package relay implements understudy proxy --relay, which runs in a Compose project in place of its Redis.
+//
+// The package may import only pkg/sys.
+package relay
 
 import (
 	"context"
@@ -16,23 +19,24 @@ import (
 )
 
 const (
-	// A stopping relay serves until it has had no client for relayIdleTime, because Docker signals all containers together
-	// when their host shuts down. maxRelayStopTime is below the stop_grace_period that the installer writes.
-	relayIdleTime    = 5 * time.Second
-	maxRelayStopTime = 50 * time.Second
+	// IdleTime is how long a stopping relay must have had no client, because Docker signals all containers together when
+	// their host shuts down.
+	IdleTime = 5 * time.Second
+	// MaxStopTime is below the stop_grace_period that the installer writes.
+	MaxStopTime = 50 * time.Second
 
-	// relayDialTimeout is how long a client waits for a socket that systemd is recreating, or whose backlog is full.
-	relayDialTimeout = 15 * time.Second
-	relayRetryDelay  = 50 * time.Millisecond
+	// DialTimeout is how long a client waits for a socket that systemd is recreating, or whose backlog is full.
+	DialTimeout = 15 * time.Second
+	retryDelay  = 50 * time.Millisecond
 
-	// announcementPrefix begins the abstract address of a relay's own connection; see [relayUsage].
+	// AnnouncementPrefix begins the abstract address of a relay's own connection, which shows the proxy that it is in use.
 	//
 	// An address identifies that connection without a byte being sent. No client can imitate it through the relay.
-	announcementPrefix = "@understudy-relay"
+	AnnouncementPrefix = "@understudy-relay"
 	// announcementInterval is the shortest time between two announcements.
 	announcementInterval = 5 * time.Second
 
-	relayBufferBytes = 16 << 10 // for each direction of a connection
+	bufferBytes = 16 << 10 // for each direction of a connection
 )
 
 // Relay runs in a container in place of Redis, and copies its clients' bytes to and from the host's proxy. It interprets
@@ -47,8 +51,8 @@ type Relay struct {
 	lastSeen time.Time // when a client last connected or left
 }
 
-// DialRelaySocket returns a [Relay.Dial] for the socket at path.
-func DialRelaySocket(path string) func(context.Context, string) (net.Conn, error) {
+// DialSocket returns a [Relay.Dial] for the socket at path.
+func DialSocket(path string) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, from string) (net.Conn, error) {
 		var dialer net.Dialer
 		if from != "" {
@@ -67,10 +71,10 @@ func (r *Relay) Run(ctx context.Context, ln net.Listener) {
 
 	<-ctx.Done()
 	r.Log.Info().Msg("relay stopping once its clients have left")
-	deadline := time.Now().Add(maxRelayStopTime)
-	time.Sleep(relayIdleTime)
+	deadline := time.Now().Add(MaxStopTime)
+	time.Sleep(IdleTime)
 	for !r.isIdle() && time.Now().Before(deadline) {
-		time.Sleep(relayRetryDelay)
+		time.Sleep(retryDelay)
 	}
 
 	_ = ln.Close()
@@ -93,12 +97,12 @@ func (r *Relay) announce(ctx context.Context) {
 }
 
 // announcementAddress returns a new address each time, because relays may share a network namespace.
-func announcementAddress() string { return announcementPrefix + "-" + rand.Text() }
+func announcementAddress() string { return AnnouncementPrefix + "-" + rand.Text() }
 
 func (r *Relay) isIdle() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.clients == 0 && time.Since(r.lastSeen) >= relayIdleTime
+	return r.clients == 0 && time.Since(r.lastSeen) >= IdleTime
 }
 
 func (r *Relay) addClients(delta int) {
@@ -116,7 +120,7 @@ func (r *Relay) accept(ctx context.Context, ln net.Listener, running *sync.WaitG
 			return
 		case err != nil:
 			r.Log.Warn().Func(logs.Sampled()).Err(err).Msg("failed to accept a connection")
-			time.Sleep(relayRetryDelay)
+			time.Sleep(retryDelay)
 		default:
 			running.Go(func() { r.serve(ctx, client) })
 		}
@@ -157,12 +161,12 @@ func (r *Relay) serve(ctx context.Context, client net.Conn) {
 }
 
 func (r *Relay) connect(ctx context.Context) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, relayDialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
 	defer cancel()
 
 	for {
 		conn, err := r.Dial(ctx, "")
-		if err == nil || wake.Sleep(ctx, relayRetryDelay) != nil {
+		if err == nil || wake.Sleep(ctx, retryDelay) != nil {
 			return conn, err
 		}
 	}
@@ -170,7 +174,7 @@ func (r *Relay) connect(ctx context.Context) (net.Conn, error) {
 
 // copyStream copies until either side fails. It hides their types, because splicing would hold a pipe for each idle client.
 func copyStream(to io.Writer, from io.Reader) {
-	_, _ = io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, relayBufferBytes))
+	_, _ = io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, bufferBytes))
 }
 
 // closeWrite half-closes conn, or closes it if it cannot.

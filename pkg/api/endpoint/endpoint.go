@@ -17,10 +17,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"understudy.example/pkg/api/httpapi"
+	"understudy.example/pkg/api/httpd"
+	"understudy.example/pkg/api/uiserver"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/httpapi"
-	"understudy.example/pkg/daemon/httpd"
-	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )

@@ -1,6 +1,6 @@
 // Package etcdapi serves the etcd v3 API over gRPC and as JSON over HTTP, translating between etcd's messages and the
 // operations of package kv. Monitors, nodes and local proxies serve the same API. etcd clients cannot select a map, so
-// they use the default map. pkg/daemon/etcdapi/README.md lists the differences from etcd.
+// they use the default map. pkg/api/etcdapi/README.md lists the differences from etcd.
 //
 // [API] is the only type a process needs. Start with etcdapi.go, then read the file for a service:
 //

@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/testkit/grants"
 	"understudy.example/pkg/transport/access"

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/grpc/grpclog"
 
-	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/api/endpoint"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/routing"

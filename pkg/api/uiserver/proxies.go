@@ -6,7 +6,7 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
-	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/collection"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/redis/collection"
 )
 
 // The bytes in a [Window].

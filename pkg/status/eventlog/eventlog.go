@@ -2,7 +2,7 @@
 //
 // The registry stores only facts, so the wording here may change between releases.
 //
-// The package may import the rest of pkg, except the library and the test helpers.
+// The package may import pkg/transport and the layers below it.
 package eventlog
 
 import (
