@@ -20,21 +20,13 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// startBlocked sends a command on a new connection, and gives it time to block.
-func startBlocked(p *redistest.Proxy, command string) *redistest.Client {
-	c := p.Connect()
-	c.Send(command + "\r\n")
-	time.Sleep(10 * time.Millisecond)
-	return c
-}
-
 func TestBlocking_ServesWaitersInOrder(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		otherType := startBlocked(f.Proxy, "BZPOPMIN q 100")
-		require.NoError(f.T, startBlocked(f.Proxy, "BLPOP q 0").Conn.Close())
+		otherType := f.Proxy.StartBlocked("BZPOPMIN q 100")
+		require.NoError(f.T, f.Proxy.StartBlocked("BLPOP q 0").Conn.Close())
 		var waiters []*redistest.Client
 		for range 50 {
-			waiters = append(waiters, startBlocked(f.Proxy, "BLPOP other q 0"))
+			waiters = append(waiters, f.Proxy.StartBlocked("BLPOP other q 0"))
 		}
 
 		before := f.Reads.Load()
@@ -65,8 +57,8 @@ func TestBlocking_WakesAllReadersOfStream(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		c.Do("XADD s 1 a b")
-		startBlocked(f.Proxy, "XREAD BLOCK 0 STREAMS s 9")
-		reader := startBlocked(f.Proxy, "XREAD BLOCK 0 STREAMS s $")
+		f.Proxy.StartBlocked("XREAD BLOCK 0 STREAMS s 9")
+		reader := f.Proxy.StartBlocked("XREAD BLOCK 0 STREAMS s $")
 
 		c.Do("XADD s 2 c d")
 		require.Equal(f.T, `[["s" [["2-0" ["c" "d"]]]]]`, reader.Read())
@@ -75,7 +67,7 @@ func TestBlocking_WakesAllReadersOfStream(t *testing.T) {
 
 func TestBlocking_SurvivesFailedWatch(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		waiter := startBlocked(f.Proxy, "BLMOVE q active LEFT LEFT 5")
+		waiter := f.Proxy.StartBlocked("BLMOVE q active LEFT LEFT 5")
 		f.Map.FailWatches(problem.Errorf(problem.Compacted, "compacted"))
 		f.Connect().Do("RPUSH q job")
 		require.Equal(f.T, `"job"`, waiter.Read())
@@ -116,7 +108,7 @@ func TestPop_IsPutBackIfClientHasLeft(t *testing.T) {
 			c := f.Connect()
 			c.Do(test.prepare, "EXPIRE k 100")
 
-			worker := startBlocked(addLaggingProxy(f), strings.ReplaceAll(test.pop, ";", "\r\n"))
+			worker := addLaggingProxy(f).StartBlocked(strings.ReplaceAll(test.pop, ";", "\r\n"))
 			require.NoError(f.T, worker.Conn.Close())
 			require.Contains(f.T, []string{"0; 0", "1; 1"}, c.Do("EXISTS k", "LLEN k"))
 			c.Do(test.concurrent)
@@ -217,7 +209,7 @@ func TestPop_IsPutBackOnceThereIsSpace(t *testing.T) {
 		c, large := f.Connect(), strings.Repeat("x", 200<<10)
 		require.Equal(f.T, "1", c.Call("RPUSH", "q", large))
 
-		worker := startBlocked(addLaggingProxy(f), "LPOP q")
+		worker := addLaggingProxy(f).StartBlocked("LPOP q")
 		time.Sleep(6 * time.Millisecond) // In the proxy, it also reads a page.
 		require.NoError(f.T, worker.Conn.Close())
 		require.Equal(f.T, "1", c.Call("RPUSH", "q", large))
@@ -229,26 +221,15 @@ func TestPop_IsPutBackOnceThereIsSpace(t *testing.T) {
 	})
 }
 
-// truncatingService responds to writes as the deduplication cache does after a failover.
-type truncatingService struct{ kv.Service }
-
-func (s truncatingService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	res, err := s.Service.Txn(ctx, t)
-	if err == nil && t.Writes() && res.Outcome.Size() > 1<<20 {
-		res.Outcome = kv.Outcome{Succeeded: res.Succeeded, Truncated: true}
-	}
-	return res, err
-}
-
 func TestPop_DoesNotShareHugeCommit(t *testing.T) {
 	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Configure(func(o *redistest.Options) { o.Engine.Geometry = collection.TinyGeometry })
 		c := f.Connect()
-		fill(c, "RPUSH", "log", 18_000)
+		c.Fill("RPUSH", "log", 18_000)
 		c.Do("RPUSH q job")
 
-		f.SetBackend(truncatingService{f.Map})
+		f.SetBackend(redistest.TruncatingService{Service: f.Map})
 		got, _, _ := strings.Cut(c.Do("LPOP q", "LTRIM log 0 99"), "; ")
 		require.True(f.T, got == `"job"` || c.Do("LLEN q") == "1", got)
 	})
@@ -268,7 +249,7 @@ func TestPop_IsPutBackBehindOneThatNeverFits(t *testing.T) {
 			}
 			return nil
 		})
-		require.NoError(f.T, startBlocked(p, "LPOP small\r\nSPOP large").Conn.Close())
+		require.NoError(f.T, p.StartBlocked("LPOP small\r\nSPOP large").Conn.Close())
 		require.Equal(f.T, "0", c.Do("LLEN small"))
 
 		time.Sleep(2 * engine.MaxDeliveryTime)
@@ -287,7 +268,7 @@ func TestBlocking_StopsWatchingQueueWithBacklog(t *testing.T) {
 		}
 
 		c.Do("DEL q")
-		worker := startBlocked(f.Proxy, "BLPOP q 0")
+		worker := f.Proxy.StartBlocked("BLPOP q 0")
 		c.Do("RPUSH q last")
 		require.Equal(f.T, `["q" "last"]`, worker.Read())
 	})

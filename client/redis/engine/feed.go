@@ -36,7 +36,7 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ *Feed, _ err
 	if err != nil {
 		return 0, nil, err
 	}
-	res, err := c.engine.read(ctx, id, []keyRead{notificationsRead})
+	res, err := c.engine.read(ctx, id, getOp(redisformat.NotificationsKey))
 	if err != nil {
 		return 0, nil, err
 	}
@@ -44,7 +44,7 @@ func (c *Conn) Subscribe(ctx context.Context) (after kv.Revision, _ *Feed, _ err
 	f := &Feed{
 		engine:  c.engine,
 		request: kv.WatchRequest{Map: id, After: res.Revision},
-		classes: storedClasses(notificationsRead.parse(res.Op(0)).Value.Text),
+		classes: storedClasses(textOf(res.Op(0))),
 	}
 	f.chooseRange()
 	return res.Revision, f, nil

@@ -79,7 +79,7 @@ func (w *Waiter) borrowNext() (borrowed []borrowedWaiter) {
 		return nil
 	}
 
-	size := offer.ProgramOf(&w.program.Program).Size()
+	size := w.program.encodable().Size()
 	for _, next := range watch.waiters[1:min(len(watch.waiters), watch.unclaimed, maxJointPops)] {
 		if !next.followsOnly(joined) {
 			break
@@ -89,7 +89,7 @@ func (w *Waiter) borrowNext() (borrowed []borrowedWaiter) {
 			break
 		}
 
-		size += offer.ProgramOf(&next.program.Program).Size()
+		size += next.program.encodable().Size()
 		if size > offer.MaxBytes || ctx.Err() != nil || !next.program.IsBlocked() {
 			next.idle <- ctx
 			break

@@ -17,7 +17,7 @@ import (
 // startWaiters blocks count clients, one after another.
 func startWaiters(p *redistest.Proxy, count int, command string) (waiters []*redistest.Client) {
 	for range count {
-		waiters = append(waiters, startBlocked(p, command))
+		waiters = append(waiters, p.StartBlocked(command))
 	}
 	return waiters
 }
@@ -66,7 +66,7 @@ func TestJointPops_KeepOrderIfDeclined(t *testing.T) {
 // The first waiter takes the elements that were meant for the next two.
 func TestJointPops_KeepPlacesOfUnservedWaiters(t *testing.T) {
 	redistest.RunOn(t, redistest.InPrimary, func(f *redistest.Fixture) {
-		greedy := startBlocked(f.Proxy, "BLMPOP 0 1 q LEFT COUNT 3")
+		greedy := f.Proxy.StartBlocked("BLMPOP 0 1 q LEFT COUNT 3")
 		waiters := startWaiters(f.Proxy, 3, "BLPOP q 0")
 
 		pushNumbers(f, 3)
@@ -79,8 +79,8 @@ func TestJointPops_KeepPlacesOfUnservedWaiters(t *testing.T) {
 // The last waiter prefers a key whose older waiter is slow to pop.
 func TestJointPops_OvertakeNoWaiterOfAnotherKey(t *testing.T) {
 	redistest.RunOn(t, redistest.InPrimary, func(f *redistest.Fixture) {
-		older := startBlocked(f.Proxy, "BLPOP urgent 1.5")
-		waiters := []*redistest.Client{startBlocked(f.Proxy, "BLPOP q 0"), startBlocked(f.Proxy, "BLPOP urgent q 0")}
+		older := f.Proxy.StartBlocked("BLPOP urgent 1.5")
+		waiters := []*redistest.Client{f.Proxy.StartBlocked("BLPOP q 0"), f.Proxy.StartBlocked("BLPOP urgent q 0")}
 
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			time.Sleep(time.Millisecond)
@@ -100,10 +100,10 @@ func TestJointPops_OvertakeNoWaiterOfAnotherKey(t *testing.T) {
 // While the offer is in flight, one client leaves, the timeout of another expires, and the watch fails.
 func TestJointPops_LoseNoElement(t *testing.T) {
 	redistest.RunOn(t, redistest.InPrimary, func(f *redistest.Fixture) {
-		first := startBlocked(f.Proxy, "BLPOP q 0")
-		impatient := startBlocked(f.Proxy, "BLPOP q 1")
-		patient := startBlocked(f.Proxy, "BLPOP q 0")
-		leaving := startBlocked(f.Proxy, "BLPOP q 0")
+		first := f.Proxy.StartBlocked("BLPOP q 0")
+		impatient := f.Proxy.StartBlocked("BLPOP q 1")
+		patient := f.Proxy.StartBlocked("BLPOP q 0")
+		leaving := f.Proxy.StartBlocked("BLPOP q 0")
 
 		f.BeforeNextCommit(func() {
 			_ = leaving.Conn.Close()

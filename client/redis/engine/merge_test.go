@@ -37,25 +37,17 @@ func sendTogether(f *redistest.Fixture, commands ...string) (replies []<-chan st
 	return replies
 }
 
-func joinReplies(replies []<-chan string) string {
-	var texts []string
-	for _, r := range replies {
-		texts = append(texts, <-r)
-	}
-	return strings.Join(texts, "; ")
-}
-
 func TestMerger_GivesEachConnectionItsReply(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		mergeEagerly(f)
-		require.Equal(f.T, "OK; 5; nil", joinReplies(sendTogether(f, "MSET a x b 2", "INCRBY c 5", "SET d 1 XX")))
-		require.Equal(f.T, `["x" "2"]; 0; "5"`, joinReplies(sendTogether(f, "MGET a b", "EXISTS d", "GET c")))
+		require.Equal(f.T, "OK; 5; nil", redistest.JoinReplies(sendTogether(f, "MSET a x b 2", "INCRBY c 5", "SET d 1 XX")))
+		require.Equal(f.T, `["x" "2"]; 0; "5"`, redistest.JoinReplies(sendTogether(f, "MGET a b", "EXISTS d", "GET c")))
 		require.EqualValues(f.T, 1, f.Commits.Load())
 		require.EqualValues(f.T, 1+1+2, f.Reads.Load(), "the first learns the feature level")
 		require.EqualValues(f.T, 6+2, f.Commands.Load())
 
-		require.Equal(f.T, "3; -"+string(resp.ReplyNotInteger), joinReplies(sendTogether(f, "INCR b", "INCR a")))
-		require.Contains(f.T, []string{"1; 0", "0; 1"}, joinReplies(sendTogether(f, "SETNX lock 1", "SETNX lock 2")))
+		require.Equal(f.T, "3; -"+string(resp.ReplyNotInteger), redistest.JoinReplies(sendTogether(f, "INCR b", "INCR a")))
+		require.Contains(f.T, []string{"1; 0", "0; 1"}, redistest.JoinReplies(sendTogether(f, "SETNX lock 1", "SETNX lock 2")))
 	})
 }
 
@@ -74,7 +66,7 @@ func TestMerger_YieldsProcessorOnlyForWritesOfBusyProxy(t *testing.T) {
 				replies = append(replies, f.Connect().DoAsync(fmt.Sprint(command, i)))
 				synctest.Wait()
 			}
-			joinReplies(replies)
+			redistest.JoinReplies(replies)
 			require.Len(f.T, yields, len(want))
 			require.Equal(f.T, want, []bool{<-yields, <-yields, <-yields}, command)
 		})
@@ -89,7 +81,7 @@ func TestMerger_LimitsRequest(t *testing.T) {
 			for i := range count {
 				commands = append(commands, fmt.Sprint("INCR ", i))
 			}
-			joinReplies(sendTogether(f, commands...))
+			redistest.JoinReplies(sendTogether(f, commands...))
 			require.Equal(f.T, commits, f.Commits.Load())
 		})
 	}
@@ -118,7 +110,7 @@ func TestMerger_PausesAfterLargeRead(t *testing.T) {
 		mergeEagerly(f)
 		f.Write(executor.PutOp("large", strings.Repeat("v", engine.MaxMergedReadBytes), 0))
 		for _, requests := range []int64{1, 2, 1} {
-			joinReplies(sendTogether(f, "GET large", "GET other"))
+			redistest.JoinReplies(sendTogether(f, "GET large", "GET other"))
 			require.Equal(f.T, 1+requests, f.Reads.Swap(0))
 			time.Sleep(engine.MergePause / 2)
 		}
@@ -127,7 +119,7 @@ func TestMerger_PausesAfterLargeRead(t *testing.T) {
 
 // The first command keeps the merger or the committer busy, so the others share a request.
 func TestClosedConnection_DoesNotAffectSharedRequest(t *testing.T) {
-	for _, format := range []string{"INCR %s", incrementScript("%s")} {
+	for _, format := range []string{"INCR %s", redistest.IncrementScript("%s")} {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			mergeEagerly(f)
 			f.StartOutage(time.Second)
@@ -161,7 +153,7 @@ func TestMerger_DoesNotResendStaleWrites(t *testing.T) {
 		})
 
 		expiry := fmt.Sprint(" EXAT ", recovery.Unix()+100)
-		require.Equal(f.T, "OK; OK", joinReplies(sendTogether(f, "SET a 1"+expiry, "SET b 1"+expiry)))
+		require.Equal(f.T, "OK; OK", redistest.JoinReplies(sendTogether(f, "SET a 1"+expiry, "SET b 1"+expiry)))
 		require.Equal(f.T, "100; 100", f.Connect().Do("TTL a", "TTL b"))
 	})
 }

@@ -34,18 +34,18 @@ func TestLargeMessage_ArrivesInOrderAndLeavesNoKey(t *testing.T) {
 
 	redistest.Run(t, func(f *redistest.Fixture) {
 		publisher, subscriber := f.Connect(), subscribeToNews(f.AddProxy(0))
-		for _, size := range []int{fitsOneKey, fitsOneKey + 1, testsize.Choose(2*mib, f.Engine.MaxValue())} {
-			runWith(publisher, blob(size), "PUBLISH news @ => 1\nPUBLISH news next => 1")
+		for _, size := range []int{fitsOneKey, fitsOneKey + 1, testsize.Choose(2*redistest.MiB, f.Engine.MaxValue())} {
+			publisher.RunWith(redistest.Blob(size), "PUBLISH news @ => 1\nPUBLISH news next => 1")
 			time.Sleep(time.Millisecond) // Both messages now wait for the subscriber.
-			requireMessage(subscriber, blob(size))
+			requireMessage(subscriber, redistest.Blob(size))
 			requireMessage(subscriber, "next")
 		}
-		runWith(publisher, blob(f.Engine.MaxValue()+1), "PUBLISH news @ => -LIMIT...")
+		publisher.RunWith(redistest.Blob(f.Engine.MaxValue()+1), "PUBLISH news @ => -LIMIT...")
 		publisher.Run("KEYS * => []")
 
 		time.Sleep(10 * time.Second)
 		require.NoError(f.T, f.Engine.SweepMap(f.T.Context()))
-		require.Empty(f.T, internalKeys(f, ""))
+		require.Empty(f.T, f.InternalKeys(""))
 	})
 }
 
@@ -56,11 +56,11 @@ func TestLargeMessage_ReachesLateProxyFromHistory(t *testing.T) {
 		late.BeforeRange(sync.OnceFunc(func() {
 			time.Sleep(6 * time.Second)
 			require.NoError(f.T, f.Engine.SweepMap(f.T.Context()))
-			require.Empty(f.T, internalKeys(f, ""))
+			require.Empty(f.T, f.InternalKeys(""))
 		}))
 
-		runWith(f.Connect(), blob(2*mib), "PUBLISH news @ => 1")
-		requireMessage(subscriber, blob(2*mib))
+		f.Connect().RunWith(redistest.Blob(2*redistest.MiB), "PUBLISH news @ => 1")
+		requireMessage(subscriber, redistest.Blob(2*redistest.MiB))
 	})
 }
 
@@ -84,7 +84,7 @@ func TestLargeMessage_IsNeverSkipped(t *testing.T) {
 		f.SetBackend(&failingRange{Service: f.Map, code: code})
 
 		publisher := f.AddProxy(0).Connect()
-		publisher.Call("PUBLISH", "news", blob(2*mib))
+		publisher.Call("PUBLISH", "news", redistest.Blob(2*redistest.MiB))
 		publisher.Call("PUBLISH", "news", "next")
 		return subscriber
 	}
@@ -92,7 +92,7 @@ func TestLargeMessage_IsNeverSkipped(t *testing.T) {
 	t.Run("an outage delays it", func(t *testing.T) {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			subscriber := publishThrough(f, problem.NoPrimary)
-			requireMessage(subscriber, blob(2*mib))
+			requireMessage(subscriber, redistest.Blob(2*redistest.MiB))
 			requireMessage(subscriber, "next")
 		})
 	})

@@ -129,8 +129,6 @@ func CheckEventChannel(name string) error {
 	return resp.Failuref(resp.CodeUnsupported, "the event '%.32s' is never sent", pattern)
 }
 
-var notificationsRead = keyRead{key: redisformat.NotificationsKey}
-
 // storedClasses returns the setting that the value of its key holds. Another protocol may have written anything there.
 func storedClasses(value string) EventClasses {
 	classes, _ := ParseEventClasses(value)
@@ -139,11 +137,11 @@ func storedClasses(value string) EventClasses {
 
 // Notifications returns the map's [NotificationsSetting].
 func (c *Conn) Notifications(ctx context.Context) (EventClasses, error) {
-	res, err := c.read(ctx, []keyRead{notificationsRead})
+	res, err := c.read(ctx, getOp(redisformat.NotificationsKey))
 	if err != nil {
 		return "", err
 	}
-	return storedClasses(notificationsRead.parse(res.Op(0)).Value.Text), nil
+	return storedClasses(textOf(res.Op(0))), nil
 }
 
 // SetNotifications changes the [NotificationsSetting] for all proxies of the map. Libraries set it at every start, so the

@@ -112,8 +112,8 @@ func TestNotifications_HideInternalKeys(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		events, c := listenToEvents(f), f.Connect()
 		c.Do("CONFIG SET notify-keyspace-events EA")
-		c.Call("SET", "large", blob(2*mib))
-		c.Call("RPUSH", "paged", blob(8000), blob(8000))
+		c.Call("SET", "large", redistest.Blob(2*redistest.MiB))
+		c.Call("RPUSH", "paged", redistest.Blob(8000), redistest.Blob(8000))
 		c.Do("DEL paged")
 		time.Sleep(30 * time.Second) // The pages are freed.
 
@@ -127,8 +127,8 @@ func TestNotifications_ReportEvictionsAndOtherProtocols(t *testing.T) {
 		c.Do("CONFIG SET notify-keyspace-events Ege", "SELECT 1")
 		f.Write(executor.PutOp(redisformat.CacheKey(1), "1500", 0), executor.PutOp("a/1", "v", 0), executor.PutOp("a/2", "v", 0))
 
-		c.Call("SET", "old", blob(1000))
-		c.Call("SET", "new", blob(1000))
+		c.Call("SET", "old", redistest.Blob(1000))
+		c.Call("SET", "new", redistest.Blob(1000))
 		f.Write(kv.Op{Kind: kv.OpDelete, Key: "a/", End: kv.PrefixEnd("a/")})
 		require.Equal(f.T, "event@1:evicted old, event@0:del a/1, event@0:del a/2", events())
 

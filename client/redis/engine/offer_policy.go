@@ -7,7 +7,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
-	"understudy.example/client/redis/engine/retry"
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/offer"
 )
@@ -98,8 +98,8 @@ func (e *Engine) offerable(programs []*Program) []*Program {
 	}
 
 	for i, p := range programs {
-		needsProxy := p.hasFailed || p.offer.isDeclined || p.Tracer != nil || p.width != retry.Ordinary || p.hasLargeValues()
-		if needsProxy || len(p.Calls) > maxRoundKeys || slices.ContainsFunc(p.Calls, e.offers.rejects) {
+		needsProxy := p.HasFailed() || p.offer.isDeclined || p.Tracer != nil || p.NeedsRounds()
+		if needsProxy || len(p.Calls) > rounds.MaxRoundKeys || slices.ContainsFunc(p.Calls, e.offers.rejects) {
 			return programs[:i]
 		}
 	}

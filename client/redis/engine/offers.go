@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/redis/executor"
@@ -54,7 +55,7 @@ type flight struct {
 	since          time.Time // see [Conn.Offer]
 	carriesScripts bool
 	mayWrite       bool
-	removed        int64 // see [allowance]
+	removed        int64 // see [rounds.Allowance]
 
 	done chan struct{} // closed once res or err is set
 	res  *kv.TxnResult
@@ -116,7 +117,7 @@ func (c *Conn) Offer(ctx context.Context, programs []*Program, since time.Time, 
 
 // launch gives an offer its place in a request, behind the connection's earlier ones. The returned function sends it,
 // and sets the outcome in f. It does not give up if the client leaves, because a popped element would then be lost.
-func (e *Engine) launch(ctx context.Context, client Client, f *flight, t *kv.Txn) (await func()) {
+func (e *Engine) launch(ctx context.Context, client rounds.Client, f *flight, t *kv.Txn) (await func()) {
 	ctx, cancel := e.detach(ctx)
 	ticket := e.join(ctx, client, t)
 	return func() {
@@ -125,7 +126,7 @@ func (e *Engine) launch(ctx context.Context, client Client, f *flight, t *kv.Txn
 	}
 }
 
-// hurried is the [Client] of an offer that must not wait through an outage.
+// hurried is the [rounds.Client] of an offer that must not wait through an outage.
 type hurried struct {
 	detached
 	since time.Time
@@ -201,7 +202,7 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 	o := offer.Offer{Programs: make([]offer.Program, len(programs))}
 	size := 0
 	for i, p := range programs {
-		o.Programs[i] = offer.ProgramOf(&p.Program)
+		o.Programs[i] = p.encodable()
 		if size += o.Programs[i].Size(); size > offer.MaxBytes {
 			return nil, nil
 		}
@@ -221,6 +222,8 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 	}
 	return f, &kv.Txn{Map: id, IsFirstAttempt: true, Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}
 }
+
+func (p *Program) encodable() offer.Program { return offer.ProgramOf(&p.Program.Program) }
 
 func (p *Program) readsClock() bool {
 	return slices.ContainsFunc(p.Calls, func(c executor.Call) bool { return c.Command.ReadsClock })
@@ -256,7 +259,7 @@ func (c *Conn) settle(f *flight) (isComplete bool, _ error) {
 	verdict, err := offer.DecodeVerdict(f.res.Verdict(0), len(f.programs))
 	if err != nil {
 		c.engine.options.Log.Error().Err(err).Msg("failed to decode the replies to Redis commands")
-		return false, c.settleError(f, errRepliesLost)
+		return false, c.settleError(f, rounds.ErrRepliesLost)
 	}
 
 	c.engine.options.OnVerdict(verdict.Reason)
@@ -303,19 +306,20 @@ func (c *Conn) settleError(f *flight, err error) error {
 func (c *Conn) finish(f *flight, p *Program, result *offer.Result) {
 	p.Result = result.Result
 	p.offer.isFinished = true
-	c.engine.noteResult(f.mapID, p)
+	p.mapID = f.mapID
+	c.engine.noteResult(&p.Result)
 
 	if result.Elapsed > 0 && result.Slowest < len(p.Calls) {
-		p.Cost = Cost{Time: p.Cost.Time + result.Elapsed, Slowest: &p.Calls[result.Slowest]}
+		p.Cost = rounds.Cost{Time: p.Cost.Time + result.Elapsed, Slowest: &p.Calls[result.Slowest]}
 	}
 	if p.MayWrite() {
 		c.noteWrite(f.res.Replicas)
 	}
 
 	// The map may be full by the time that the client stores a job which it has taken here.
-	left := allowance{bytes: c.allowance, removed: f.removed}
-	left.apply(result.Change, p.Pops)
-	c.allowance, f.removed = left.bytes, left.removed
+	left := rounds.Allowance{Bytes: c.allowance, Removed: f.removed}
+	left.Apply(result.Change, p.Pops)
+	c.allowance, f.removed = left.Bytes, left.Removed
 }
 
 // onVerdict records why the program has not run. hadScripts reports that the offer has carried its scripts.

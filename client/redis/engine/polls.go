@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"understudy.example/pkg/kv"
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/wake"
@@ -81,44 +81,24 @@ func (e *Engine) recordNotedPolls(ctx context.Context) (ok bool) {
 		return false
 	}
 
-	client := impatient{deadline: time.Now().Add(maxPollPassTime)}
-	polls := map[*batch]executor.Poll{}
-	for p := range e.polls.take() {
-		b := &batch{ctx: ctx, client: client, programs: []*Program{NewProgram(p.Call())}, done: make(chan struct{})}
-
-		// The first conflict is often with another proxy's update of the same consumer, which leaves nothing to do.
-		// A reservation and its release would then triple the commits.
-		b.retry.DeferReservations()
-		polls[b] = p
+	polls := slices.Collect(maps.Keys(e.polls.take()))
+	programs := make([]*rounds.Program, len(polls))
+	for i, p := range polls {
+		programs[i] = &NewProgram(p.Call()).Program
 	}
-	e.runRounds(ctx, id, slices.Collect(maps.Keys(polls)))
+	client := impatient{deadline: time.Now().Add(maxPollPassTime)}
 
 	ok = true
-	for b, p := range polls {
-		if resp.IsOutage(b.err) || errors.Is(b.err, ErrClientLeft) { // Its next poll may be minutes away.
-			e.polls.add(p)
+	for i, err := range e.rounds.ExecuteAside(ctx, id, client, programs) {
+		if resp.IsOutage(err) || errors.Is(err, rounds.ErrClientLeft) { // Its next poll may be minutes away.
+			e.polls.add(polls[i])
 		}
-		ok = ok && b.err == nil && !b.programs[0].hasFailed
+		ok = ok && err == nil && !programs[i].HasFailed()
 	}
 	return ok
 }
 
-// runRounds executes batches on the caller's goroutine until they or ctx are done. Unlike a committer, it never takes
-// the write lock.
-func (e *Engine) runRounds(ctx context.Context, id kv.MapID, batches []*batch) {
-	for len(batches) > 0 && ctx.Err() == nil {
-		chosen, others, reads := chooseBatches(batches, true)
-		r := newRound(ctx, e, id, chosen)
-		r.run(reads)
-
-		batches = dropFinished(append(others, chosen...))
-		if len(r.blocked) > 0 {
-			_ = wake.Sleep(ctx, lockPollInterval)
-		}
-	}
-}
-
-// impatient is the [Client] of background programs that are withdrawn at a deadline.
+// impatient is the [rounds.Client] of background programs that are withdrawn at a deadline.
 type impatient struct {
 	detached
 	deadline time.Time

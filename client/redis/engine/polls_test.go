@@ -30,7 +30,7 @@ func addIdleConsumer(f *redistest.Fixture, setup ...string) *redistest.Client {
 		c.Do(command)
 	}
 
-	addJobs(c, "s", 1, 1)
+	c.AddJobs("s", 1, 1)
 	c.Do(emptyPoll, "XACK s g 0-1")
 	time.Sleep(time.Minute)
 	return c
@@ -119,7 +119,7 @@ func TestPolls_LetBlockedReadersRest(t *testing.T) {
 		c := addIdleConsumer(f)
 		for _, group := range []string{"a", "b"} {
 			c.Do("XGROUP CREATE s " + group + " $")
-			startBlocked(f.Proxy, "XREADGROUP GROUP "+group+" blocked BLOCK 0 STREAMS s >")
+			f.Proxy.StartBlocked("XREADGROUP GROUP " + group + " blocked BLOCK 0 STREAMS s >")
 		}
 		time.Sleep(time.Minute)
 		c.Do(emptyPoll)
@@ -217,7 +217,7 @@ func TestPolls_AreRecordedInFullMap(t *testing.T) {
 			const script = "for i = 1, tonumber(ARGV[1]) do redis.call('xgroup', 'createconsumer', 's', 'g', i) end"
 			c := addIdleConsumer(f)
 			require.Equal(f.T, "nil", c.Call("EVAL", script, "1", "s", fmt.Sprint(otherConsumers)))
-			limitToCurrentSize(f)
+			f.LimitToCurrentSize()
 			require.Regexp(f.T, "^-OOM", c.Do("RPUSH jobs a"))
 
 			c.Do(emptyPoll)
@@ -313,7 +313,7 @@ func TestPolls_LetStaggeredReadersRest(t *testing.T) {
 		c := f.Connect()
 		for i := range 250 {
 			c.Do(fmt.Sprintf("XGROUP CREATE s g%d $ MKSTREAM", i))
-			startBlocked(f.Proxy, fmt.Sprintf("XREADGROUP GROUP g%d w BLOCK 0 STREAMS s >", i))
+			f.Proxy.StartBlocked(fmt.Sprintf("XREADGROUP GROUP g%d w BLOCK 0 STREAMS s >", i))
 			time.Sleep(80 * time.Millisecond)
 		}
 		time.Sleep(time.Minute)

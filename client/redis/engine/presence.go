@@ -2,10 +2,8 @@ package engine
 
 import (
 	"context"
-	"slices"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
 )
 
@@ -14,33 +12,10 @@ func (e *Engine) Presence() *presence.Recorder { return e.recorder }
 
 // Peers returns the current records of the other proxies.
 func (c *Conn) Peers(ctx context.Context) (*presence.Peers, error) {
-	read := func(ops ...kv.Op) (*kv.TxnResult, error) { return c.read(ctx, nil, ops...) }
+	read := func(ops ...kv.Op) (*kv.TxnResult, error) { return c.read(ctx, ops...) }
 	res, err := read(presence.ListHeaders())
 	if err != nil {
 		return nil, err
 	}
 	return c.engine.peers.Load(res.Op(0).Entries, read)
-}
-
-// Peers implements [executor.Source]. The records are as of the round's snapshot or later.
-func (x *execution) Peers() *presence.Peers {
-	s := &x.round.snapshot
-	if s.peers != nil {
-		return s.peers
-	}
-
-	read := func(ops ...kv.Op) (*kv.TxnResult, error) { return s.read(nil, ops...) }
-	var err error
-	s.peers, err = s.engine.peers.Load(s.peerHeaders, read)
-	if err != nil { // After an outage, the round runs again. No other error may keep a message from being published.
-		s.peers = new(presence.Peers)
-	}
-	return s.peers
-}
-
-// mayUsePeers reports whether one of the chosen programs may call [executor.Call.Peers].
-func (b *batch) mayUsePeers() bool {
-	return slices.ContainsFunc(b.programs[:b.chosen], func(p *Program) bool {
-		return slices.ContainsFunc(p.Calls, func(c executor.Call) bool { return c.Command.UsesPeers || c.Command.IsScript })
-	})
 }

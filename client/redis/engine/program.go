@@ -1,35 +1,17 @@
 package engine
 
 import (
-	"maps"
-	"slices"
-
-	"understudy.example/client/redis/engine/retry"
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/redis/executor"
-	"understudy.example/pkg/redis/resp"
 )
 
-// Program is an [executor.Program] with what the engine has learned from its executions. Its result is provisional until
+// Program is an [executor.Program] with what each path has learned about it. Its result is provisional until
 // [Conn.Execute] reports it as finished.
 type Program struct {
-	executor.Program
-	Cost Cost
-
-	mapID     kv.MapID    // of its latest execution
-	hasFailed bool        // the reply is final, and the program has no effect
-	isCostly  bool        // its latest execution reached costlyBytes
-	isLong    bool        // its latest execution reached longSteps
-	width     retry.Width // see wide.go
-	wideErr   error       // why it was narrowed, if so
-	large     largeState
-	offer     offerState
-	rejection *sharedRejection // nil outside a pipeline
-	demand    demand           // of its latest execution in a pipeline
-
-	// These describe its latest execution; see taken_jobs.go.
-	storesJob     bool
-	allowanceLeft int64
+	rounds.Program
+	offer offerState
+	mapID kv.MapID // of the execution that has given it its reply
 }
 
 // NewProgram returns the program for a single command or script.
@@ -41,40 +23,10 @@ func NewTransaction(calls []executor.Call, watched executor.WatchSet) *Program {
 	return &Program{Calls: calls, IsTransaction: true, Watched: watched}
 }
 
-// Fail makes err the final reply of p, unless it has failed before.
-func (p *Program) Fail(err error) {
-	if p.hasFailed {
-		return
+// ShareRejections marks programs as a pipeline that has arrived completely, before any of them is executed. A full map's
+// rejection of one then also fails the later ones that need as much memory.
+func ShareRejections(programs []*Program) {
+	for i := 1; i < len(programs); i++ {
+		programs[i].ShareRejection(&programs[0].Program)
 	}
-
-	failure := resp.ReplyForError(err)
-	if p.wideErr != nil && failure.Code == resp.CodeLimit { // The limits of an ordinary run are not the real ones.
-		failure = resp.ReplyForError(p.wideErr)
-	}
-	p.Reply = failure
-	p.Evictions = nil
-	p.hasFailed = true
-}
-
-// appendReads appends the reads of the keys that the program has declared. If lazily is true, scripts get the values only
-// when they use them.
-func (p *Program) appendReads(reads []keyRead, lazily bool) []keyRead {
-	if p.hasFailed {
-		return reads
-	}
-
-	if p.IsTransaction {
-		reads = appendReads(reads, slices.Collect(maps.Keys(p.Watched)), false)
-	}
-	usesPrefixes := p.isWide() && p.hasManyKeys()
-	for _, c := range p.Calls {
-		if usesPrefixes && (lazily || c.Command.IsScript || c.Command.OnlyDeletes) { // See [prefixIndex].
-			continue
-		}
-
-		// A large write needs the old root in order to delete its pages, or it would outrun the sweeper.
-		existenceOnly := c.ExistenceOnly() && (lazily || !c.HasLargeArgument())
-		reads = appendReads(reads, c.Keys(), existenceOnly || (lazily && c.Command.IsScript))
-	}
-	return reads
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/routing"
@@ -177,7 +178,7 @@ func (p *pipeline) track(program *engine.Program, slot replySlot) {
 func (p *pipeline) executeSome(programs []*engine.Program) (finished int) {
 	err := p.useCluster(func() (err error) {
 		finished, err = p.cluster.Execute(p.session.ctx, programs, p.budget.isBulk())
-		if full, ok := errors.AsType[engine.BuffersFullError](err); ok {
+		if full, ok := errors.AsType[rounds.BuffersFullError](err); ok {
 			if len(programs) > 1 { // Fewer of them need not wait for the readers of large replies.
 				full.ReplyBytes = min(full.ReplyBytes, resp.LargeBytes)
 			}
@@ -310,7 +311,7 @@ func (p *pipeline) useCluster(send func() error) error {
 				return err
 			}
 		}
-		return engine.ErrClientLeft
+		return rounds.ErrClientLeft
 	})
 }
 

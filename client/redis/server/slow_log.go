@@ -9,7 +9,7 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"understudy.example/client/redis/engine"
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/redis/commands"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
@@ -26,7 +26,7 @@ const (
 
 // slowLog records the commands that have delayed others, for SLOWLOG and for the proxy's log. It is safe for concurrent use.
 //
-// It judges them by their [engine.Cost]. Their latency would also blame those that waited for a slow one or for a failover.
+// It judges them by their [rounds.Cost]. Their latency would also blame those that waited for a slow one or for a failover.
 type slowLog struct {
 	settings *settings
 	log      zerolog.Logger
@@ -41,7 +41,7 @@ type finishedCommand struct {
 	name  string
 	args  []string // unless cost.Slowest has them
 	calls int      // in a transaction
-	cost  engine.Cost
+	cost  rounds.Cost
 }
 
 // record records a command of the client if it was slow.

@@ -27,7 +27,7 @@ type watchdog struct {
 	finished chan struct{} // unbuffered, so a send also waits until patrol no longer uses the input
 }
 
-// observe calls wait. Until that returns, the input may be used only through [engine.Client].
+// observe calls wait. Until that returns, the input may be used only through [rounds.Client].
 func (w *watchdog) observe(wait func() error) error {
 	w.start = time.Now()
 	delay := min(watchdogInterval, w.options.RequestTimeout)

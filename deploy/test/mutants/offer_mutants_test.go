@@ -52,7 +52,7 @@ func TestJointPopMutants(t *testing.T) {
 }
 
 func TestSharedDraftMutants(t *testing.T) {
-	caughtBy(t, redisEngine, "TestOverwrite_",
+	caughtBy(t, redisRounds, "TestOverwrite_",
 		mutant.One("a rollback restores the bytes", redisExecutor+"/undo.go", "a.Item.undoOverwrites(before)", ""),
 		mutant.One("an escaping string is copied", redisExecutor+"/draft.go", "if i.isVolatile {", "if false {"),
 		mutant.One("a rollback ends the draft", redisExecutor+"/undo.go", "a.Item.draft = nil", ""))

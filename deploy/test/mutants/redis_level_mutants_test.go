@@ -15,13 +15,13 @@ func TestRedisLevelMutants(t *testing.T) {
 			"|| checksum(value.String()) !=", "|| false && checksum(value.String()) !="))
 	caughtBy(t, "./appnode/internal/replica", "TestBatch_CountsResultsOfPatches",
 		mutant.One("a batch counts what it expands", "appnode/internal/replica/primary_evaluate.go", "len(buf)+b.copiedBytes", "len(buf)"))
-	caughtBy(t, redisEngine, "TestCommit_DoesNotPatch",
+	caughtBy(t, redisRounds, "TestCommit_DoesNotPatch",
 		mutant.One("a blind write has no base", redisExecutor+"/writes.go",
 			"|| it.isBlind {\n\t\treturn nil\n\t}\n\treturn w.Differ", "{\n\t\treturn nil\n\t}\n\treturn w.Differ"))
 
 	caughtBy(t, "./pkg/store", "TestUnchangedSince_",
 		mutant.One("compacted deletions count", "pkg/store/unchanged.go", "if r.mayHaveCompactedDeletion(c.Key, c.End, since) {", "if false {"))
-	caughtBy(t, redisEngine, "TestWatch_",
+	caughtBy(t, redisRounds, "TestWatch_",
 		mutant.One("a commit validates watched missing keys", redisExecutor+"/watch.go", "it.isWatched = true", ""),
 		mutant.One("a created and deleted key reaches the history", redisExecutor+"/writes.go",
 			"if !i.Exists && (i.isBlind || !i.Stored.Exists) {", "if false {"))

@@ -10,7 +10,8 @@ import (
 const (
 	redisEngine   = "./client/redis/engine"
 	redisExecutor = "./pkg/redis/executor"
-	redisRetry    = "./client/redis/engine/retry"
+	redisRetry    = "./client/redis/rounds/retry"
+	redisRounds   = "./client/redis/rounds"
 	redisServer   = "./client/redis/server"
 )
 
@@ -21,62 +22,62 @@ func caughtBy(t *testing.T, pkg, prefix string, mutants ...mutant.Mutant) {
 	t.Run(prefix, func(t *testing.T) { mutanttest.Run(t, mutants, trial, nil) })
 }
 
-// TestRedisInvariantMutants follows the invariants in the engine's package comment.
+// TestRedisInvariantMutants follows the invariants in the package comments of rounds and engine.
 func TestRedisInvariantMutants(t *testing.T) {
 	// A program takes effect at one instant.
-	caughtBy(t, redisEngine, "TestCommit_PrecedesReplyOfDependentReader",
-		mutant.One("a reply waits for the writes that it has seen", redisEngine+"/round.go",
+	caughtBy(t, redisRounds, "TestCommit_PrecedesReplyOfDependentReader",
+		mutant.One("a reply waits for the writes that it has seen", redisRounds+"/round.go",
 			"r.executed = append(r.executed, b)", "if len(b.writeSet) == 0 { b.finish(b.executed, nil) } else { r.executed = append(r.executed, b) }"))
-	caughtBy(t, redisEngine, "TestRound_RepeatsOnlyDependentPrograms",
-		mutant.One("a reply waits for its own validation", redisEngine+"/commit.go",
+	caughtBy(t, redisRounds, "TestRound_RepeatsOnlyDependentPrograms",
+		mutant.One("a reply waits for its own validation", redisRounds+"/commit.go",
 			"len(pending) == 1 || res.Op(i).Txn.Succeeded", "i >= 0"))
-	caughtBy(t, redisEngine, "TestCommit_ValidatesLateReadsOfReader",
-		mutant.One("a reader validates its late reads", redisEngine+"/commit.go", "return b.hasLateItems() ||", "return false ||"))
+	caughtBy(t, redisRounds, "TestCommit_ValidatesLateReadsOfReader",
+		mutant.One("a reader validates its late reads", redisRounds+"/commit.go", "return b.hasLateItems() ||", "return false ||"))
 
 	// It commits at most once.
-	caughtBy(t, redisEngine, "TestCommit_IsNotRepeatedIfOutcomeIsUnknown",
-		mutant.One("an unknown outcome is not retried", redisEngine+"/batch.go",
+	caughtBy(t, redisRounds, "TestCommit_IsNotRepeatedIfOutcomeIsUnknown",
+		mutant.One("an unknown outcome is not retried", redisRounds+"/batch.go",
 			"a.Outcome = retry.Failed", "a.Outcome = retry.Withdrawn"))
 	caughtBy(t, "./pkg/transport/routing", "TestWithdrawal_",
 		mutant.One("retries of a commit share an ID", "pkg/transport/routing/retry.go",
 			"txn.ID = r.pendingID.id()", "txn.ID = r.client.ids.issue(\"\").id()"))
 
 	// A connection's programs take effect in order.
-	caughtBy(t, redisEngine, "TestWideProgram_BeginsAboveLimit",
-		mutant.One("no program overtakes a wide one", redisEngine+"/round.go",
+	caughtBy(t, redisRounds, "TestWideProgram_BeginsAboveLimit",
+		mutant.One("no program overtakes a wide one", redisRounds+"/round.go",
 			"commit without it.\n\t\t\tbreak", "commit without it.\n\t\t\tcontinue"))
 	caughtBy(t, redisServer, "TestPipeline_SharesCommit",
-		mutant.One("a pipeline runs in order", redisEngine+"/round.go", "b.programs[b.executed]", "b.programs[b.chosen-1-b.executed]"))
+		mutant.One("a pipeline runs in order", redisRounds+"/round.go", "b.programs[b.executed]", "b.programs[b.chosen-1-b.executed]"))
 
 	// One program's error or size never fails another.
-	caughtBy(t, redisEngine, "TestScript_FailsAloneAtLimit",
-		mutant.One("a program beyond a limit is rolled back", redisEngine+"/round.go",
+	caughtBy(t, redisRounds, "TestScript_FailsAloneAtLimit",
+		mutant.One("a program beyond a limit is rolled back", redisRounds+"/round.go",
 			"r.Undo.RollBack(first)\n\t\tp.Fail(err)", "p.Fail(err)"))
-	caughtBy(t, redisEngine, "TestRound_IsolatesRejectedProgram",
-		mutant.One("rejected batches run singly", redisEngine+"/committer.go", " && !b.isAlone() && !chosen[0].isAlone()", ""),
-		mutant.One("a rejected pipeline runs singly", redisEngine+"/committer.go", "(b.isAlone() || ", "("))
+	caughtBy(t, redisRounds, "TestRound_IsolatesRejectedProgram",
+		mutant.One("rejected batches run singly", redisRounds+"/committer.go", " && !b.isAlone() && !chosen[0].isAlone()", ""),
+		mutant.One("a rejected pipeline runs singly", redisRounds+"/committer.go", "(b.isAlone() || ", "("))
 	caughtBy(t, redisRetry, "TestRejections_",
-		mutant.One("only a program that ran alone fails", redisEngine+"/retry/rules.go",
+		mutant.One("only a program that ran alone fails", redisRetry+"/rules.go",
 			"(f.isRejected() || f.Outcome == HugeCommit)", "f.Outcome == HugeCommit"),
-		mutant.One("a program is widened only once", redisEngine+"/retry/rules.go", "f.Width == Ordinary &&", "f.Width != Wide &&"))
+		mutant.One("a program is widened only once", redisRetry+"/rules.go", "f.Width == Ordinary &&", "f.Width != Wide &&"))
 	caughtBy(t, redisRetry, "TestInterruptions_",
-		mutant.One("only conflicts on its own keys count", redisEngine+"/retry/retry.go",
+		mutant.One("only conflicts on its own keys count", redisRetry+"/retry.go",
 			"s.hadConflict && keysChanged", "s.hadConflict"))
 
 	// Pages never change.
-	caughtBy(t, redisEngine, "TestPageCache_IsNeverStale",
+	caughtBy(t, redisRounds, "TestPageCache_IsNeverStale",
 		mutant.One("each commit names its pages anew", "pkg/redis/collection/format.go", "Batch: newIDAt(key, revision)", "Batch: 1"))
-	caughtBy(t, redisEngine, "TestPages_SurviveRepeatedRandomNumbers",
+	caughtBy(t, redisRounds, "TestPages_SurviveRepeatedRandomNumbers",
 		mutant.One("IDs depend on the revision", "pkg/redis/collection/collection.go", "uint64(revision)", "0"),
 		mutant.One("the first pages get a new ID", "pkg/redis/collection/format.go", "e.hasPages && !c.HasPages()", "false"))
 
 	// An outage delays a program, but does not fail it.
 	caughtBy(t, redisServer, "TestOutage_DelaysCommands",
 		mutant.One("a command outlasts an outage", "client/redis/server/pipeline.go", "!resp.IsOutage(err) || wake", "true || wake"))
-	caughtBy(t, redisEngine, "TestOutage_DoesNotCountAsContention",
-		mutant.One("time alone starves no program", redisEngine+"/retry/rules.go", "f.conflicts >= maxConflicts && ", ""))
-	caughtBy(t, redisEngine, "TestCommit_OutlastsOutage",
-		mutant.One("a commit waits for its outcome", redisEngine+"/round.go",
+	caughtBy(t, redisRounds, "TestOutage_DoesNotCountAsContention",
+		mutant.One("time alone starves no program", redisRetry+"/rules.go", "f.conflicts >= maxConflicts && ", ""))
+	caughtBy(t, redisRounds, "TestCommit_OutlastsOutage",
+		mutant.One("a commit waits for its outcome", redisRounds+"/round.go",
 			"routing.WithWantedFunc(ctx, r.isWanted)", "routing.WithWantedFunc(ctx, nil)"))
 
 	// A popped element is either delivered or put back.
@@ -86,81 +87,81 @@ func TestRedisInvariantMutants(t *testing.T) {
 		mutant.One("an element that is put back is not delivered", redisEngine+"/delivery.go", "p.Reply = errPutBack", ""))
 
 	// Safety depends only on validation.
-	caughtBy(t, redisEngine, "TestRound_RepeatsOnlyDependentPrograms",
-		mutant.One("a commit validates its read set", redisEngine+"/commit.go", "t.If = appendUnchanged(t.If, it, r.Revision)", ""))
-	caughtBy(t, redisEngine, "TestRound_DoesNotLoseConcurrentTouch",
-		mutant.One("a commit validates deadlines", redisEngine+"/commit.go", "if read.Deadline != 0 {", "if false {"))
-	caughtBy(t, redisEngine, "TestReadLease_AffectsOnlyReads",
-		mutant.One("no write depends on a read lease", redisEngine+"/commit.go", "r.snapshot.allowsReadLease &&", "false &&"))
+	caughtBy(t, redisRounds, "TestRound_RepeatsOnlyDependentPrograms",
+		mutant.One("a commit validates its read set", redisRounds+"/commit.go", "t.If = appendUnchanged(t.If, it, r.Revision)", ""))
+	caughtBy(t, redisRounds, "TestRound_DoesNotLoseConcurrentTouch",
+		mutant.One("a commit validates deadlines", redisRounds+"/commit.go", "if read.Deadline != 0 {", "if false {"))
+	caughtBy(t, redisRounds, "TestReadLease_AffectsOnlyReads",
+		mutant.One("no write depends on a read lease", redisRounds+"/commit.go", "r.snapshot.allowsReadLease &&", "false &&"))
 }
 
 // TestRedisBulkMutants covers the programs whose keys exceed a request.
 func TestRedisBulkMutants(t *testing.T) {
-	const bulk = redisEngine + "/bulk.go"
+	const bulk = redisRounds + "/bulk.go"
 
-	caughtBy(t, redisEngine, "TestBulkRead_",
+	caughtBy(t, redisRounds, "TestBulkRead_",
 		mutant.One("a part omits later values", bulk, " || stored.Version.Revision > s.Revision", ""),
 		mutant.One("a part includes deleted keys", bulk, "!stored.Exists || ", ""),
 		mutant.One("a part omits later keys", bulk, "if r.existenceOnly {", "if false {"),
 		mutant.One("a later deadline is validated", bulk, "stored.Expires && res.Seq != s.seq", "false"),
 		mutant.One("the parts share a clock", bulk, "result.Expiry.Now = now", ""),
-		mutant.One("due keys are deleted first", redisEngine+"/snapshot.go", "s.isPinned = true", ""))
-	caughtBy(t, redisEngine, "TestBulkCommit_DetectsOtherProtocols",
-		mutant.One("a summary covers all keys", redisEngine+"/wide.go", "kv.After(next.Key)", "next.Key"))
+		mutant.One("due keys are deleted first", redisRounds+"/snapshot.go", "s.isPinned = true", ""))
+	caughtBy(t, redisRounds, "TestBulkCommit_DetectsOtherProtocols",
+		mutant.One("a summary covers all keys", redisRounds+"/wide.go", "kv.After(next.Key)", "next.Key"))
 }
 
 // TestRedisWriteLockMutants covers the rules of the engine's write lock.
 func TestRedisWriteLockMutants(t *testing.T) {
 	// The lock stops all other Redis writes.
-	caughtBy(t, redisEngine, "TestWideProgram_DelaysEveryOtherWrite",
-		mutant.One("a commit respects the lock", redisEngine+"/commit.go", "t.If = append(t.If, notLocked)", ""),
-		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, notLocked)", "append(t.If, kv.Absent(`unused`))"),
-		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{notLocked}, ", ""))
-	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
-		mutant.One("the holder renews the lock", redisEngine+"/lock.go", "c.engine.running.Go(l.renew)", ""))
-	caughtBy(t, redisEngine, "TestWriteLock_OverridesReservations",
-		mutant.One("the holder ignores reservations", redisEngine+"/commit.go", "if r.lock == nil {", "if true {"))
+	caughtBy(t, redisRounds, "TestWideProgram_DelaysEveryOtherWrite",
+		mutant.One("a commit respects the lock", redisRounds+"/commit.go", "t.If = append(t.If, NotLocked)", ""),
+		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, NotLocked)", "append(t.If, kv.Absent(`unused`))"),
+		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{NotLocked}, ", ""))
+	caughtBy(t, redisRounds, "TestWriteLock_IsRenewedUntilCommit",
+		mutant.One("the holder renews the lock", redisRounds+"/lock.go", "c.runner.running.Go(l.renew)", ""))
+	caughtBy(t, redisRounds, "TestWriteLock_OverridesReservations",
+		mutant.One("the holder ignores reservations", redisRounds+"/commit.go", "if r.lock == nil {", "if true {"))
 
 	// A holder that stalls loses only its own work.
-	caughtBy(t, redisEngine, "TestWriteLock_BelongsToSuccessor",
-		mutant.One("the lock has one holder", redisEngine+"/lock.go", "If: []kv.Cond{notLocked}, ", ""),
-		mutant.One("the revision fences the commit", redisEngine+"/commit.go", "r.lock.isHeld()", "kv.Exists(r.lock.isHeld().Key)"),
-		mutant.One("only the holder renews", redisEngine+"/lock.go",
+	caughtBy(t, redisRounds, "TestWriteLock_BelongsToSuccessor",
+		mutant.One("the lock has one holder", redisRounds+"/lock.go", "If: []kv.Cond{NotLocked}, ", ""),
+		mutant.One("the revision fences the commit", redisRounds+"/commit.go", "r.lock.isHeld()", "kv.Exists(r.lock.isHeld().Key)"),
+		mutant.One("only the holder renews", redisRounds+"/lock.go",
 			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{extend", "Then: []kv.Op{extend"),
-		mutant.One("only the holder releases", redisEngine+"/lock.go",
+		mutant.One("only the holder releases", redisRounds+"/lock.go",
 			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{release", "Then: []kv.Op{release"))
-	caughtBy(t, redisEngine, "TestWideProgram_RunsAgainAfterInterference",
-		mutant.One("prefixes are validated against other protocols", redisEngine+"/prefix_index.go",
+	caughtBy(t, redisRounds, "TestWideProgram_RunsAgainAfterInterference",
+		mutant.One("prefixes are validated against other protocols", redisRounds+"/prefix_index.go",
 			"t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))", ""),
-		mutant.One("a failed run releases the lock", redisEngine+"/lock.go", "if l.isReleased {", "if true {"))
+		mutant.One("a failed run releases the lock", redisRounds+"/lock.go", "if l.isReleased {", "if true {"))
 
 	// Other writers wait for a limited time.
-	caughtBy(t, redisEngine, "TestWriteLock_IsRenewedUntilCommit",
-		mutant.One("the commit releases the lock", redisEngine+"/commit.go", "t.Then = append(t.Then, releaseLockOp())", ""))
-	caughtBy(t, redisEngine, "TestWriteLock_ExpiresIfHolderIsUnreachable",
-		mutant.One("the lock expires", redisEngine+"/lock.go", "\"\", lockTTL.Milliseconds()", "\"\", time.Hour.Milliseconds()"))
-	caughtBy(t, redisEngine, "TestWriteLock_YieldsBetweenPrograms",
-		mutant.One("a proxy yields between two locks", redisEngine+"/lock.go",
-			"r.engine.deferLock(lockYieldTime + min(r.roundTime, lockTTL))", ""))
-	caughtBy(t, redisEngine, "TestWideProgram_NamesItsLimitAndDelaysNext",
-		mutant.One("the lock has a time limit", redisEngine+"/lock.go", "Add(maxLockTime)", "Add(time.Hour)"),
-		mutant.One("a run ends with its lock", redisEngine+"/lock.go", "defer l.hasEnded.Store(true)", ""),
-		mutant.One("a failure delays the next lock", redisEngine+"/lock.go", "e.deferLock(lockPenalty)", ""))
+	caughtBy(t, redisRounds, "TestWriteLock_IsRenewedUntilCommit",
+		mutant.One("the commit releases the lock", redisRounds+"/commit.go", "t.Then = append(t.Then, releaseLockOp())", ""))
+	caughtBy(t, redisRounds, "TestWriteLock_ExpiresIfHolderIsUnreachable",
+		mutant.One("the lock expires", redisRounds+"/lock.go", "\"\", lockTTL.Milliseconds()", "\"\", time.Hour.Milliseconds()"))
+	caughtBy(t, redisRounds, "TestWriteLock_YieldsBetweenPrograms",
+		mutant.One("a proxy yields between two locks", redisRounds+"/lock.go",
+			"r.runner.deferLock(lockYieldTime + min(r.roundTime, lockTTL))", ""))
+	caughtBy(t, redisRounds, "TestWideProgram_NamesItsLimitAndDelaysNext",
+		mutant.One("the lock has a time limit", redisRounds+"/lock.go", "Add(maxLockTime)", "Add(time.Hour)"),
+		mutant.One("a run ends with its lock", redisRounds+"/lock.go", "defer l.hasEnded.Store(true)", ""),
+		mutant.One("a failure delays the next lock", redisRounds+"/lock.go", "r.deferLock(lockPenalty)", ""))
 	caughtBy(t, redisRetry, "TestWideRun_",
-		mutant.One("runs under the lock are limited", redisEngine+"/retry/rules.go", "f.lockAttempts >= maxLockAttempts", "false"))
+		mutant.One("runs under the lock are limited", redisRetry+"/rules.go", "f.lockAttempts >= maxLockAttempts", "false"))
 
 	// A program that needs the lock gets it.
-	caughtBy(t, redisEngine, "TestWriteLock_PenaltyFailsNoOtherProgram",
-		mutant.One("too many contended keys take the lock", redisEngine+"/round.go", "b.hasTooManyToReserve()", "false"),
-		mutant.One("a program outlasts the penalty of another", redisEngine+"/retry/rules.go",
+	caughtBy(t, redisRounds, "TestWriteLock_PenaltyFailsNoOtherProgram",
+		mutant.One("too many contended keys take the lock", redisRounds+"/round.go", "b.hasTooManyToReserve()", "false"),
+		mutant.One("a program outlasts the penalty of another", redisRetry+"/rules.go",
 			"f.isSetback() && f.WantsLock(f.Width)", "false"))
-	caughtBy(t, redisEngine, "TestWideProgram_EmptiesFullMapWithoutQueue",
+	caughtBy(t, redisRounds, "TestWideProgram_EmptiesFullMapWithoutQueue",
 		mutant.One("a full map can be locked", "pkg/store/quota.go", "keys := []string{redisformat.LockKey}", "var keys []string"))
 }
 
 func TestRedisTrialMutants(t *testing.T) {
-	const file = redisEngine + "/trial.go"
-	caughtBy(t, redisEngine, "TestTrial_",
+	const file = redisRounds + "/trial.go"
+	caughtBy(t, redisRounds, "TestTrial_",
 		mutant.One("a trial is undone", file, "r.Undo.RollBack(first)", "_ = first"),
 		mutant.One("a trial's reply does not count", file, "if !x.IsTrial {\n\t\treturn x", "if true {\n\t\treturn x"),
 		mutant.One("placeholders are removed", file, "delete(r.Items, read.key)", "_ = read"))
@@ -179,25 +180,25 @@ func TestRedisLargeMemberMutants(t *testing.T) {
 		mutant.One("a bound is ordered like its member", file, "name = sortName(name)", "_ = name"),
 		mutant.One("stored members never share a key", file, "e.key == entries[i-1].key", "false"),
 		mutant.One("a large member ends a scan's step", file, "isFull || isLargeName(m.Name)", "false"))
-	caughtBy(t, redisEngine, "TestLargeMembers_DifferFromCraftedTwin",
+	caughtBy(t, redisRounds, "TestLargeMembers_DifferFromCraftedTwin",
 		mutant.One("members never share a key", file, "p.leaf[p.index].key == key", "false"))
-	caughtBy(t, redisEngine, "TestLargeMember_SweepsFullMap",
+	caughtBy(t, redisRounds, "TestLargeMember_SweepsFullMap",
 		mutant.One("a large member is a large write", "pkg/redis/commands/sorted_sets.go", "c.CheckElement(m.Name)", ""))
 }
 
 func TestRedisReserveMutants(t *testing.T) {
-	const file = redisEngine + "/full_map.go"
-	caughtBy(t, redisEngine, "TestReserve_",
+	const file = redisRounds + "/full_map.go"
+	caughtBy(t, redisRounds, "TestReserve_",
 		mutant.One("a push claims nothing", file, "share = kv.NoReserve", "share = kv.HalfReserve"),
 		mutant.One("bookkeeping uses the whole reserve", file, "case !isBookkeeping(a):", "default:"),
 		mutant.One("a similar name is not bookkeeping", file, "strings.HasSuffix(name, celeryJobs) ||", "strings.Contains(name, celeryJobs) ||"),
-		mutant.One("commits claim the reserve", redisEngine+"/commit.go", ", Reserve: r.reserveClaim()", ""),
+		mutant.One("commits claim the reserve", redisRounds+"/commit.go", ", Reserve: r.reserveClaim()", ""),
 		mutant.One("a program that runs alone claims it", redisRetry+"/rules.go", "f.ReserveUnclaimed", "false"))
 }
 
 func TestRedisSharedRejectionMutants(t *testing.T) {
-	const file = redisEngine + "/shared_rejection.go"
-	caughtBy(t, redisEngine, "TestSharedRejection_",
+	const file = redisRounds + "/shared_rejection.go"
+	caughtBy(t, redisRounds, "TestSharedRejection_",
 		mutant.One("a smaller write is tried", file, "d.createdBytes < r.rejected.createdBytes", "d.createdBytes == 0"),
 		mutant.One("a write with a larger share is tried", file, " || d.reserveShare > r.rejected.reserveShare", ""),
 		mutant.One("a wide program ends the rejection", file, "p.isWide()", "false"),
@@ -206,18 +207,18 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 }
 
 func TestRedisContentionMutants(t *testing.T) {
-	caughtBy(t, redisEngine, "TestContention_",
-		mutant.One("the first conflict reserves", redisEngine+"/commit.go", "b.guessContended(r.Items)", ""),
-		mutant.One("no pause follows a conflict", redisEngine+"/committer.go", ", c.hasCommitted:", ":"),
+	caughtBy(t, redisRounds, "TestContention_",
+		mutant.One("the first conflict reserves", redisRounds+"/commit.go", "b.guessContended(r.Items)", ""),
+		mutant.One("no pause follows a conflict", redisRounds+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
-		mutant.One("it becomes wide if it has many keys", redisEngine+"/commit.go", "UsesManyKeys: b.usedManyKeys(),", ""),
+		mutant.One("it becomes wide if it has many keys", redisRounds+"/commit.go", "UsesManyKeys: b.usedManyKeys(),", ""),
 		mutant.One("a full map's script takes the lock", redisRetry+"/retry.go", "s.cannotReserve && s.conflicts >= starvedConflicts", "false"),
-		mutant.One("it does not wait for a rejected lock", redisEngine+"/lock.go", "(err):\n\t\tr.countLockAttempt()", "(err):"),
+		mutant.One("it does not wait for a rejected lock", redisRounds+"/lock.go", "(err):\n\t\tr.countLockAttempt()", "(err):"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }
 
 func TestRedisBlindWriteMutants(t *testing.T) {
-	caughtBy(t, redisEngine, "TestBlindWrite_",
+	caughtBy(t, redisRounds, "TestBlindWrite_",
 		mutant.One("only a first use is blind", redisExecutor+"/item.go", " && i.uses == 1", ""),
 		mutant.One("a blind write keeps no deadline", redisExecutor+"/writes.go", " && !i.isBlind", ""),
 		mutant.One("a blind key is created before it is deleted", redisExecutor+"/writes.go", "i.isBlind || ", ""),
@@ -245,7 +246,7 @@ func TestRedisFullMapMutants(t *testing.T) {
 func TestRedisLimitMutants(t *testing.T) {
 	caughtBy(t, "./pkg/redis/commands", "TestScan_",
 		mutant.One("an unknown cursor starts over", "pkg/redis/commands/scan.go", "t.log.Warn()", `start = "~"; t.log.Warn()`))
-	caughtBy(t, redisEngine, "TestLargeElement_IsRejectedIfUnreadable",
+	caughtBy(t, redisRounds, "TestLargeElement_IsRejectedIfUnreadable",
 		mutant.One("an unreadable entry is rejected", redisExecutor+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }
 

@@ -1,0 +1,292 @@
+package rounds
+
+import (
+	"cmp"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/routing"
+)
+
+// Retrying after a conflict is unfair, with or without backoff: a proxy that is 2 ms farther from the primary almost never
+// wins a hot key. Batches therefore take turns, by age, as in the wait-die and wound-wait schemes of databases.
+//
+// Each batch has a [priority]. At its first setback, it reserves the likely causes, by storing its priority under
+// a key with a short TTL. No Redis write to a key commits while an older batch has reserved it. The oldest batch thus never
+// waits, so there is no deadlock, and a batch keeps its place if it must reserve again. Its commit releases the
+// reservations. If its proxy dies, they expire.
+//
+// A batch with very many contended keys would never have reserved them all, so its round takes the write lock instead.
+//
+// Safety does not depend on any of this. Other protocols ignore reservations.
+const (
+	reservationTTL = 250 * time.Millisecond
+	// maxReservationTTL is for slow disks, and for the slowest programs.
+	maxReservationTTL = 3 * time.Second
+	// renewalInterval is how often a long round renews its reservations.
+	renewalInterval = 500 * time.Millisecond
+	// maxBatchClaims limits the keys that one batch reserves, and maxListedReservations those that a round knows of. Any
+	// others show only as conflicts.
+	maxBatchClaims        = 16
+	maxListedReservations = 1024
+	// maxGuessedClaims limits the keys that a batch reserves before it knows which are contended.
+	maxGuessedClaims = 4
+
+	// wholeMap takes the place of the key in a reservation of all keys. No real key is empty.
+	wholeMap = ""
+)
+
+// A priority orders the batches of all proxies. It is the map's revision when the batch was first tried, and a random
+// suffix. That of an older batch sorts first, and wins.
+type priority string
+
+// lowestPriority sorts after all others. Simple commands use it, and so yield to every reservation.
+const lowestPriority = priority("~")
+
+func reservationKey(key string, p priority) string {
+	return redisformat.ReservationsOf(key) + string(p)
+}
+
+// notReserved returns the condition that no batch ahead of p has reserved key. It compares the deadline so that a key
+// without one, which would never go away, does not count.
+func notReserved(key string, p priority) kv.Cond {
+	end := reservationKey(key, p)
+	return kv.Cond{Key: end[:len(end)-len(p)], End: end, Target: kv.TargetDeadline, Numbers: []uint64{0}}
+}
+
+// Unreserved returns the condition under which a write outside the rounds may change key. It also needs [NotLocked].
+func Unreserved(key string) kv.Cond { return notReserved(key, lowestPriority) }
+
+func listReservationsOp() kv.Op {
+	const prefix = redisformat.ReservationPrefix
+	return kv.Op{Kind: kv.OpRange, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxListedReservations}
+}
+
+// contention holds what a batch has learned about its keys from the rounds in which it did not finish.
+type contention struct {
+	priority  priority
+	readSet   map[string]executor.Observation // the keys that its last execution used
+	writeSet  []string                        // those that it modified
+	contended []string                        // the keys that have caused setbacks, or are likely to
+}
+
+// appendReadSet appends reads of the keys of the last execution, so that undeclared ones need no round trip next time.
+func (c *contention) appendReadSet(reads []keyRead) []keyRead {
+	for key, seen := range c.readSet {
+		reads = append(reads, keyRead{key, seen.IsPartial})
+	}
+	return reads
+}
+
+// noteAccesses records an execution.
+func (c *contention) noteAccesses(accesses []executor.Access) {
+	c.readSet = make(map[string]executor.Observation, len(accesses))
+	c.writeSet = nil
+	for _, a := range accesses {
+		if _, isRepeated := c.readSet[a.Item.Key]; isRepeated {
+			continue
+		}
+		c.readSet[a.Item.Key] = a.Item.Stored.Observation
+		if a.IsWrite() {
+			c.writeSet = append(c.writeSet, a.Item.Key)
+		}
+	}
+}
+
+// noteChanges records which keys have changed since the last execution, and reports whether any has.
+func (c *contention) noteChanges(items map[string]*executor.Item) (changed bool) {
+	for key, seen := range c.readSet {
+		if it := items[key]; it != nil && it.Stored.Contradicts(seen) {
+			c.noteContended(key)
+			changed = true
+		}
+	}
+	return changed
+}
+
+// hasTooManyToReserve reports whether the batch writes, and has reached its limit of reservations.
+func (c *contention) hasTooManyToReserve() bool {
+	return len(c.contended) == maxBatchClaims && len(c.writeSet) > 0
+}
+
+// noteContended adds key to those that the batch reserves, unless there are too many.
+func (c *contention) noteContended(key string) {
+	if len(c.contended) < maxBatchClaims && !slices.Contains(c.contended, key) {
+		c.contended = append(c.contended, key)
+	}
+}
+
+// guessContended chooses the keys that a first conflict reserves, because the commit cannot tell which one has changed.
+//
+// It omits keys that cannot conflict, and those that the batch deletes: a worker that has lost the last job writes nothing
+// in its next attempt, and would need a commit only to release the queue.
+func (b *batch) guessContended(items map[string]*executor.Item) {
+	for _, key := range b.writeSet {
+		if len(b.contended) >= maxGuessedClaims {
+			break
+		}
+		if it := items[key]; it.Exists && !it.IsBlind() && !strings.HasPrefix(key, redisformat.MessagePrefix) {
+			b.noteContended(key)
+		}
+	}
+
+	if slices.ContainsFunc(b.programs[:b.executed], func(p *Program) bool { return p.isLong }) {
+		b.guessContendedReads(items)
+	}
+}
+
+// guessContendedReads adds keys that the batch has only read, because a further conflict would repeat a long run. Those
+// that changed last come first: of a month's daily leaderboards, only today's still gets points.
+func (c *contention) guessContendedReads(items map[string]*executor.Item) {
+	var keys []string
+	for key := range c.readSet {
+		if it := items[key]; it != nil && it.Writes() == 0 {
+			keys = append(keys, key)
+		}
+	}
+
+	modified := func(key string) kv.Revision { return c.readSet[key].Version.Revision }
+	slices.SortFunc(keys, func(a, b string) int { return cmp.Compare(modified(b), modified(a)) })
+	for _, key := range keys[:min(len(keys), maxGuessedClaims)] {
+		c.noteContended(key)
+	}
+}
+
+// reservations is a round's view of its map's reservations.
+type reservations struct {
+	listed      []string      // their keys, sorted
+	newPriority priority      // for the batches that are tried for the first time
+	ttl         time.Duration // of the reservations that the round makes
+
+	claimed  map[string]bool // the keys that the round's transaction need not reserve again
+	released map[string]bool // the reservations that it deletes
+}
+
+func newReservations(revision kv.Revision, entries []*kv.Entry) reservations {
+	r := reservations{
+		newPriority: priority(fmt.Sprintf("%016x%.8s", uint64(revision), rand.Text())),
+		claimed:     map[string]bool{},
+		released:    map[string]bool{},
+	}
+	for _, e := range entries {
+		if e.Lease == kv.DeadlineLease {
+			r.listed = append(r.listed, e.Key)
+		}
+	}
+	return r
+}
+
+// setTTL makes new reservations outlast this commit and the next round, and perhaps those of the proxies ahead of them.
+func (r *reservations) setTTL(roundTime time.Duration) { r.ttl = reservationTTLFor(roundTime) }
+
+func reservationTTLFor(roundTime time.Duration) time.Duration {
+	return min(max(reservationTTL, 4*roundTime), maxReservationTTL)
+}
+
+func (r *reservations) assignPriority(b *batch) {
+	if b.priority == "" {
+		b.priority = r.newPriority
+	}
+}
+
+// isReserved reports whether a batch ahead of p has reserved key.
+func (r *reservations) isReserved(key string, p priority) bool {
+	if len(r.listed) == 0 {
+		return false
+	}
+	older := notReserved(key, p)
+	i, _ := slices.BinarySearch(r.listed, older.Key)
+	return i < len(r.listed) && r.listed[i] < older.End
+}
+
+// isLocked reports whether [NotLocked] would fail.
+func (r *reservations) isLocked() bool { return r.isReserved(wholeMap, lowestPriority) }
+
+func (r *reservations) isListed(reservation string) bool {
+	_, found := slices.BinarySearch(r.listed, reservation)
+	return found
+}
+
+// mustWait reports whether b has written a key that is reserved for an older batch. If an older batch of the round has
+// written that key too, b shares its turn.
+func (r *round) mustWait(b *batch) (wait bool) {
+	if r.lock != nil {
+		return false
+	}
+
+	for _, key := range b.writeSet {
+		p := b.priority
+		if oldest, isWritten := r.priorities[key]; isWritten {
+			p = min(p, oldest)
+		}
+		if r.reservations.isReserved(key, p) {
+			b.noteContended(key)
+			wait = true
+		}
+	}
+	return wait || (len(b.writeSet) > 0 && r.reservations.isLocked())
+}
+
+// appendClaims appends the operations that reserve b's contended keys. One reservation serves all batches of the round,
+// because they share the turn.
+func (r *reservations) appendClaims(ops []kv.Op, b *batch) []kv.Op {
+	if !b.retry.MayReserve() {
+		return ops
+	}
+
+	for _, key := range b.contended {
+		reservation := reservationKey(key, b.priority)
+		if !r.claimed[key] && !r.isListed(reservation) {
+			ops = append(ops, executor.PutOp(reservation, "", r.ttl.Milliseconds()))
+		}
+		r.claimed[key] = true
+	}
+	return ops
+}
+
+// renewReservations keeps the reservations of the round's batches alive until it ends. A long command, a read in parts or a
+// large commit can take longer than any TTL that others should wait out, and would then have the same conflict forever.
+func (r *round) renewReservations() {
+	var touches []kv.Op
+	for _, b := range r.chosen {
+		if !b.retry.MayReserve() {
+			continue
+		}
+		for _, key := range b.contended {
+			reservation := reservationKey(key, b.priority)
+			touch := executor.TouchOp(reservation, lockTTL.Milliseconds())
+			touches = append(touches, executor.ConditionalOp(kv.Exists(reservation), touch))
+		}
+	}
+	if len(touches) == 0 {
+		return
+	}
+
+	// The first renewal must come within the shortest TTL that they can have got.
+	first := min(reservationTTLFor(r.roundTime)/2, renewalInterval)
+	r.runner.running.Go(func() {
+		ctx := routing.WithWantedFunc(r.ctx, nil)
+		for pause := first; wake.Sleep(ctx, pause) == nil; pause = renewalInterval {
+			_, _ = r.env.Txn(ctx, &kv.Txn{Map: r.mapID, Then: touches}) // At worst, the program has another conflict.
+		}
+	})
+}
+
+// appendReleases appends the operations that delete b's reservations.
+func (r *reservations) appendReleases(ops []kv.Op, b *batch) []kv.Op {
+	for _, key := range b.contended {
+		reservation := reservationKey(key, b.priority)
+		if r.isListed(reservation) && !r.released[reservation] {
+			ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: reservation})
+			r.released[reservation] = true
+		}
+	}
+	return ops
+}
