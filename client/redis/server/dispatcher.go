@@ -60,11 +60,8 @@ func (d *dispatcher) handle(received resp.Command) {
 func (d *dispatcher) dispatch(args []string) resp.Reply {
 	cmd, rejection := d.server.commands.Lookup(args)
 	d.session.command = cmd
-	h := d.server.handlers[cmd]
-	if cmd.Name == "config" && changesConfig(args) {
-		h = configHandler
-	}
-	if !h.has(whileSubscribed) && cmd.Name != "ping" {
+	h := d.server.handlers.lookup(cmd, args)
+	if !h.has(whileSubscribed) {
 		d.subscriber.forgetRevision()
 	}
 
@@ -80,7 +77,7 @@ func (d *dispatcher) dispatch(args []string) resp.Reply {
 
 	d.server.stats.command(cmd.Name).calls.Add(1)
 	d.server.feed.show(d.session, *d.tx.currentDatabase(), args)
-	r := d.execute(cmd, h, args)
+	r := d.execute(h, args)
 
 	// The pipeline records the programs once they have run.
 	if r != (responded{}) && r != replyQueued {
@@ -98,7 +95,7 @@ func (d *dispatcher) checkState(cmd *commands.Entry, h handler) resp.Reply {
 			d.server.options.OnCommand(true, 0)
 		}
 		return resp.ErrorReply("NOAUTH Authentication required: send the password in the proxy's local password file")
-	case d.subscriber.isRestricted() && !h.has(whileSubscribed) && cmd.Name != "ping":
+	case d.subscriber.isRestricted() && !h.has(whileSubscribed):
 		return rejectWhileSubscribed(cmd.Name)
 	case d.tx.isOpen && h.run != nil && !h.has(immediate):
 		return d.tx.reject(resp.Failuref(resp.CodeUnsupported, "%s is not supported inside MULTI", ascii.ToUpper(cmd.Name)))
@@ -107,29 +104,22 @@ func (d *dispatcher) checkState(cmd *commands.Entry, h handler) resp.Reply {
 }
 
 // execute is the part of [dispatcher.dispatch] for a command that has been accepted.
-func (d *dispatcher) execute(cmd *commands.Entry, h handler, args []string) resp.Reply {
-	if cmd.Name == "config" && ascii.EqualFold(args[1], "GET") {
-		if failure := d.admin.refreshSettings(args[2:]); failure != nil {
-			return d.tx.reject(failure)
-		}
+func (d *dispatcher) execute(h handler, args []string) resp.Reply {
+	if h.run == nil {
+		return d.executeOrdinary(args)
 	}
 
-	switch {
-	case cmd.Name == "ping" && !d.tx.isOpen:
-		return d.ping(args)
-
-	case h.has(immediate):
-		return h.run(d, args)
-	case cmd.Name == "client" && commands.IsSubcommand(args, "REPLY", 1): // It may precede every write, so it must not flush.
-		return d.session.replies.set(args[2])
-	case cmd.Name == "client" && commands.IsSubcommand(args, "CACHING", 1): // Likewise, it may precede every read.
-		return d.tracker.setCaching(args[2])
-	case h.run != nil:
+	if !h.has(immediate | keepsBatch) {
 		d.pipeline.flush()
-		return h.run(d, args)
+	}
+	return h.run(d, args)
+}
 
-	case cmd.ReadsClock && d.server.options.Engine.MakesOffers(): // It needs the primary's, even if it has no keys.
-	case cmd.Keys == nil && !d.tx.isOpen:
+// executeOrdinary executes or queues the current command as package commands defines it.
+func (d *dispatcher) executeOrdinary(args []string) resp.Reply {
+	cmd := d.session.command
+	needsPrimaryClock := cmd.ReadsClock && d.server.options.Engine.MakesOffers()
+	if cmd.Keys == nil && !d.tx.isOpen && !needsPrimaryClock {
 		return d.runAlone(args)
 	}
 	return d.submit(&cmd.Command, args, 0)
@@ -150,7 +140,7 @@ func (d *dispatcher) dispatchSkipped(received resp.Command) resp.Reply {
 	}
 
 	d.server.stats.command(cmd.Name).rejected.Add(1)
-	if cmd.Name == "watch" { // A pipelined EXEC must not commit without its condition.
+	if d.server.handlers.lookup(cmd, received.Args).has(guardsExec) {
 		d.tx.isDoomed = true
 	}
 	return d.tx.reject(resp.ReplyForError(received.Skipped))
@@ -174,9 +164,6 @@ func (d *dispatcher) runAlone(args []string) resp.Reply {
 
 	if cmd.ListsKeys {
 		return d.pipeline.query(run)
-	}
-	if cmd.Name == "info" { // Its figures include the earlier commands.
-		d.pipeline.flush()
 	}
 	r, _ := run(d.session.ctx, d.pipeline.cluster) // Only a listing can fail.
 	return r

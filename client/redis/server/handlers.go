@@ -30,12 +30,29 @@ const (
 	// immediate commands run as they arrive, even inside MULTI. The others are rejected there. They run after all earlier
 	// commands, because they may observe those, or change how they are executed.
 	immediate       handlerFlags = 1 << iota
+	keepsBatch                   // it does not wait for earlier commands, because clients send it before each of theirs
 	beforeLogin                  // the command needs no password
 	whileSubscribed              // a subscriber may send it in RESP2
 	withKeys                     // it can name keys, although its entry declares none
+	guardsExec                   // if it is skipped, a pipelined EXEC must not commit without it
 )
 
-func (h handler) has(flag handlerFlags) bool { return h.flags&flag != 0 }
+// has reports whether h has any of the flags.
+func (h handler) has(flags handlerFlags) bool { return h.flags&flags != 0 }
+
+// handlerTable has the handlers of each command, by the lowercase name of a subcommand, or by "" for all others.
+type handlerTable map[*commands.Entry]map[string]handler
+
+// lookup returns the handler for args, which invoke cmd. It is zero if package commands does all the work.
+func (t handlerTable) lookup(cmd *commands.Entry, args []string) handler {
+	rows := t[cmd]
+	for subcommand, h := range rows {
+		if subcommand != "" && len(args) > 1 && ascii.EqualFold(args[1], subcommand) {
+			return h
+		}
+	}
+	return rows[""]
+}
 
 // Commands returns the commands that a server supports. They cannot be run.
 func Commands() []*commands.Entry {
@@ -44,7 +61,7 @@ func Commands() []*commands.Entry {
 }
 
 // newCommandTable returns all commands, and the handlers of those that this package executes.
-func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[*commands.Entry]handler) {
+func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, handlerTable) {
 	byName := map[string]handler{
 		"select":   {onTransaction((*transaction).selectDatabase), immediate},
 		"dbsize":   {(*dispatcher).dbsize, 0},
@@ -61,7 +78,7 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 		"multi":   {onTransaction((*transaction).multi), immediate},
 		"exec":    {onTransaction((*transaction).exec), immediate},
 		"discard": {onTransaction((*transaction).discard), immediate},
-		"watch":   {onTransaction((*transaction).watch), immediate | withKeys},
+		"watch":   {onTransaction((*transaction).watch), immediate | withKeys | guardsExec},
 		"unwatch": {onTransaction((*transaction).unwatch), immediate},
 
 		"eval":       {(*dispatcher).eval, immediate | withKeys},
@@ -70,28 +87,37 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, map[
 		"evalsha_ro": {(*dispatcher).eval, immediate | withKeys},
 		"script":     {(*dispatcher).script, 0},
 
-		"auth":   {onSession((*session).auth), beforeLogin},
-		"hello":  {onSession((*session).hello), beforeLogin},
-		"quit":   {(*dispatcher).quit, immediate | beforeLogin | whileSubscribed},
-		"client": {(*dispatcher).client, 0},
-		"wait":   {(*dispatcher).wait, 0},
+		"auth":  {onSession((*session).auth), beforeLogin},
+		"hello": {onSession((*session).hello), beforeLogin},
+		"quit":  {(*dispatcher).quit, immediate | beforeLogin | whileSubscribed},
+		"ping":  {(*dispatcher).ping, immediate | whileSubscribed},
+		"wait":  {(*dispatcher).wait, 0},
 
+		"client":         {(*dispatcher).client, 0},
+		"client reply":   {(*dispatcher).clientReply, keepsBatch},
+		"client caching": {(*dispatcher).clientCaching, keepsBatch},
+
+		"config get":       {(*dispatcher).configGet, immediate},
+		"config set":       {onAdmin((*admin).configSet), 0},
+		"config resetstat": {onAdmin((*admin).configResetStat), 0},
+
+		"info":    {(*dispatcher).info, immediate},
 		"monitor": {onAdmin((*admin).monitor), 0},
 		"slowlog": {onAdmin((*admin).slowlog), 0},
 	}
 
 	table := commands.NewTable(h, log)
-	handlers := map[*commands.Entry]handler{}
-	for _, entry := range table.Supported() {
-		if entry.Run == nil {
-			handlers[entry] = byName[entry.Name]
+	handlers := handlerTable{}
+	for name, row := range byName {
+		command, subcommand, _ := strings.Cut(name, " ")
+		entry, _ := table.Lookup([]string{command}) // It lacks its arguments.
+		if handlers[entry] == nil {
+			handlers[entry] = map[string]handler{}
 		}
+		handlers[entry][subcommand] = row
 	}
 	return table, handlers
 }
-
-// configHandler executes the subcommands of CONFIG that [changesConfig] selects.
-var configHandler = handler{run: onAdmin((*admin).configure)}
 
 func onAdmin(run func(*admin, []string) resp.Reply) func(*dispatcher, []string) resp.Reply {
 	return func(d *dispatcher, args []string) resp.Reply { return run(d.admin, args) }
@@ -163,8 +189,11 @@ func (d *dispatcher) script(args []string) resp.Reply { return d.server.scripts.
 
 // PING [message]
 //
-// ping implements PING outside a transaction. While reads are failing, it waits or fails as a read does.
+// Outside a transaction, ping waits or fails as a read does while reads are failing.
 func (d *dispatcher) ping(args []string) resp.Reply {
+	if d.tx.isOpen {
+		return d.executeOrdinary(args)
+	}
 	if len(args) > 2 {
 		return resp.WrongArity("ping")
 	}
@@ -184,11 +213,41 @@ func (d *dispatcher) ping(args []string) resp.Reply {
 	return d.runAlone(args)
 }
 
+// INFO [section ...]
+func (d *dispatcher) info(args []string) resp.Reply {
+	if !d.tx.isOpen { // Its figures include the earlier commands.
+		d.pipeline.flush()
+	}
+	return d.executeOrdinary(args)
+}
+
+// CONFIG GET pattern [pattern ...]
+func (d *dispatcher) configGet(args []string) resp.Reply {
+	if failure := d.admin.refreshSettings(args[2:]); failure != nil {
+		return d.tx.reject(failure)
+	}
+	return d.executeOrdinary(args)
+}
+
+// CLIENT REPLY ON|OFF|SKIP
+func (d *dispatcher) clientReply(args []string) resp.Reply {
+	if len(args) != 3 {
+		return resp.WrongArity("client|reply")
+	}
+	return d.session.replies.set(args[2])
+}
+
+// CLIENT CACHING YES|NO
+func (d *dispatcher) clientCaching(args []string) resp.Reply {
+	if len(args) != 3 {
+		return resp.WrongArity("client|caching")
+	}
+	return d.tracker.setCaching(args[2])
+}
+
 // CLIENT ID|GETNAME|INFO
 // CLIENT SETNAME name
 // CLIENT SETINFO|TRACKING|LIST|KILL ...
-//
-// The other subcommands go directly to [replyMode.set] and [tracker.setCaching].
 func (d *dispatcher) client(args []string) resp.Reply {
 	switch {
 	case commands.IsSubcommand(args, "ID", 0):

@@ -120,24 +120,21 @@ func (s *statistics) Settings(db executor.Database) map[string]string {
 	return settings
 }
 
-// changesConfig reports whether args, which invoke CONFIG, need [admin.configure]. Package commands has the other
-// subcommands, because a transaction may contain them.
-func changesConfig(args []string) bool {
-	return len(args) > 1 && (ascii.EqualFold(args[1], "SET") || ascii.EqualFold(args[1], "RESETSTAT"))
+// CONFIG SET name value [name value ...]
+func (a *admin) configSet(args []string) resp.Reply {
+	if len(args) < 4 || len(args)%2 != 0 {
+		return resp.WrongArity("config|set")
+	}
+	return a.changeSettings(args[2:])
 }
 
-// CONFIG SET name value [name value ...]
 // CONFIG RESETSTAT
-func (a *admin) configure(args []string) resp.Reply {
-	isSet := ascii.EqualFold(args[1], "SET")
-	switch {
-	case isSet && len(args) >= 4 && len(args)%2 == 0:
-		return a.changeSettings(args[2:])
-	case !isSet && len(args) == 2:
-		a.server.stats.reset()
-		return resp.ReplyOK
+func (a *admin) configResetStat(args []string) resp.Reply {
+	if len(args) != 2 {
+		return resp.WrongArity("config|resetstat")
 	}
-	return resp.WrongArity("config|" + ascii.ToLower(args[1]))
+	a.server.stats.reset()
+	return resp.ReplyOK
 }
 
 // changeSettings changes all the settings in pairs of names and values, or none.
