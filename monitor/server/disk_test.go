@@ -29,8 +29,7 @@ func (p *probedDisk) OldestWriteAge() time.Duration { return 0 }
 
 // errAfter sleeps for d and returns the probe's error.
 func (p *probedDisk) errAfter(d time.Duration) error {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	return p.probe.Err()
 }
 

@@ -53,8 +53,7 @@ func (n *packagedNode) install() {
 }
 
 func (n *packagedNode) afterChecks(count time.Duration) *wire.RestartFault {
-	time.Sleep(count * restartInterval)
-	synctest.Wait()
+	synctest.Sleep(count * restartInterval)
 	return n.RestartFault()
 }
 

@@ -79,8 +79,7 @@ func longestGap(at []int) int {
 
 func TestSupervisor_NotifiesWhileResponsive(t *testing.T) {
 	withSupervisor(t, func(_ *atomic.Bool, sent map[string][]int) {
-		time.Sleep(time.Hour)
-		synctest.Wait()
+		synctest.Sleep(time.Hour)
 		require.LessOrEqual(t, longestGap(sent["WATCHDOG=1"]), 5)
 		require.Greater(t, slices.Max(sent["WATCHDOG=1"]), 3590)
 	})
@@ -90,8 +89,7 @@ func TestSupervisor_StopsNotifyingWhenHung(t *testing.T) {
 	withSupervisor(t, func(responsive *atomic.Bool, sent map[string][]int) {
 		time.Sleep(time.Minute + time.Second)
 		responsive.Store(false)
-		time.Sleep(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		require.LessOrEqual(t, slices.Max(sent["WATCHDOG=1"]), 61)
 	})
 }

@@ -212,8 +212,7 @@ func TestCommitDelay_BoundsStandbyLag(t *testing.T) {
 				committed, commitTimes = append(committed, a.state().Position().Seq), append(commitTimes, time.Now())
 				synctest.Wait()
 				require.NotEqual(t, fmt.Sprint(i), b.appliedValue("k"), "the commit seq waits for the next records")
-				time.Sleep(pause)
-				synctest.Wait()
+				synctest.Sleep(pause)
 				for k, seq := range committed {
 					if time.Since(commitTimes[k]) >= commitDelay {
 						require.GreaterOrEqual(t, b.state().Position().Seq, seq)
@@ -234,8 +233,7 @@ func TestCommitDelay_IsNotExtendedByLaterCommits(t *testing.T) {
 			go a.send(context.Background(), put(fmt.Sprint(i), "v"))
 			time.Sleep(time.Millisecond)
 		}
-		time.Sleep(time.Until(start.Add(linkDelay + commitDelay)))
-		synctest.Wait()
+		synctest.Sleep(time.Until(start.Add(linkDelay + commitDelay)))
 		require.Equal(t, "v", b.appliedValue("0"))
 	})
 }
@@ -295,8 +293,7 @@ func TestCommitDelay_AppliesToCommitByRemoval(t *testing.T) {
 		f.net.Freeze("c")
 		defer f.net.Unfreeze("c")
 		a.write("k", "v")
-		time.Sleep(commitDelay)
-		synctest.Wait()
+		synctest.Sleep(commitDelay)
 		require.Equal(t, "v", b.appliedValue("k"))
 	})
 }

@@ -270,8 +270,7 @@ func TestStandby_RejectsMisbehavingPrimary(t *testing.T) {
 						}
 					}
 				})(f, b)
-				time.Sleep(time.Second)
-				synctest.Wait()
+				synctest.Sleep(time.Second)
 				require.Positive(t, calls, "the standby must connect but never confirm")
 				after := b.replica.Status()
 				require.Equal(t, before.Position, after.Position)

@@ -150,8 +150,7 @@ func TestPrinter_PrintsOnlyLeaderEvents(t *testing.T) {
 			setLeader("m1", "true")
 			p.monitorLine("m1", []byte(line))
 		}
-		time.Sleep(mergeWindow)
-		synctest.Wait()
+		synctest.Sleep(mergeWindow)
 		require.Equal(t, "03:04:05.678  m1's: retrying 1/3 (why)\n03:04:05.678  m2's: retrying 1/3 (why)\n", out.String())
 	})
 }
@@ -177,8 +176,7 @@ func TestPrinter_FormatsEvents(t *testing.T) {
 				require.NoError(t, err)
 				time.Sleep(mergeWindow / 4)
 			}
-			time.Sleep(mergeWindow)
-			synctest.Wait()
+			synctest.Sleep(mergeWindow)
 			require.Regexp(t, `^\S+  `+regexp.QuoteMeta(want)+"\n$", out.String())
 		})
 	}
@@ -201,8 +199,7 @@ func TestPrinter_ShowsProxyMapOnlyInLargerClusters(t *testing.T) {
 			for _, name := range []string{protocol.DefaultMapName, proxyMap} {
 				fmt.Fprintf(p, `{"subject":"a","map":%q,"message":"primary down"}`, name)
 			}
-			time.Sleep(mergeWindow)
-			synctest.Wait()
+			synctest.Sleep(mergeWindow)
 
 			require.Regexp(t, `^\S+  `+tc.want+"\n$", out.String())
 		})

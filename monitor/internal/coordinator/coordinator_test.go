@@ -120,8 +120,7 @@ func TestCoordinator_DefersRegistryReadsWithManyMaps(t *testing.T) {
 		reportAfter(3)
 		require.EqualValues(t, 2, currentEpoch())
 		for deadline := time.Now().Add(c.assignment.Load().MinInterval() + maxPause); currentEpoch() == 2 && time.Now().Before(deadline); {
-			time.Sleep(time.Millisecond)
-			synctest.Wait()
+			synctest.Sleep(time.Millisecond)
 		}
 		require.EqualValues(t, 3, currentEpoch(), "without another event")
 		reportAfter(4)
@@ -171,8 +170,7 @@ func TestCoordinator_CoalescesRegistryChanges(t *testing.T) {
 			changeTo(v + 2)
 			c.RegistryChanged()
 		}
-		time.Sleep(maxPause)
-		synctest.Wait()
+		synctest.Sleep(maxPause)
 		require.EqualValues(t, 101, version.Load())
 		require.Less(t, reads.Load(), int64(20))
 		cancel()

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -135,8 +134,7 @@ func TestLogin_EvictsIncompleteCalls(t *testing.T) {
 		require.Len(t, c.arrived, 2*100, "additional calls are rejected")
 		_, err := f.MemberList(t.Context(), &pb.MemberListRequest{})
 		require.NoError(t, err)
-		time.Sleep(loginTimeout)
-		synctest.Wait()
+		synctest.Sleep(loginTimeout)
 		require.Len(t, c.arrived, 2*(100+maxAnonymousCalls), "the unfinished calls have timed out")
 	})
 }

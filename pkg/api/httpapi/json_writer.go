@@ -2,8 +2,10 @@ package httpapi
 
 import (
 	"encoding/base64"
+	"encoding/json/jsontext"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"unicode/utf8"
 
@@ -151,27 +153,6 @@ func (j *jsonWriter) writeItem(e *kv.Entry) {
 
 // appendEscaped appends s, which must be valid UTF-8, escaped for a JSON string and without quotes.
 func appendEscaped(dst []byte, s string) []byte {
-	const hex = "0123456789abcdef"
-	start := 0
-	for i := range len(s) {
-		c := s[i]
-		if c >= ' ' && c != '"' && c != '\\' {
-			continue
-		}
-		dst = append(dst, s[start:i]...)
-		start = i + 1
-		switch c {
-		case '"', '\\':
-			dst = append(dst, '\\', c)
-		case '\n':
-			dst = append(dst, '\\', 'n')
-		case '\r':
-			dst = append(dst, '\\', 'r')
-		case '\t':
-			dst = append(dst, '\\', 't')
-		default:
-			dst = append(dst, '\\', 'u', '0', '0', hex[c>>4], hex[c&15])
-		}
-	}
-	return append(dst, s[start:]...)
+	quoted, _ := jsontext.AppendQuote(dst, s) // It fails only for invalid UTF-8.
+	return slices.Delete(quoted[:len(quoted)-1], len(dst), len(dst)+1)
 }

@@ -84,8 +84,7 @@ func withFixture(t *testing.T, o fixtureOptions, test func(f *fixture)) {
 		defer func() {
 			_ = server.Close()
 			f.net.Crash("server") // closes the hijacked connections
-			time.Sleep(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 			require.Empty(t, f.conns.byOwner)
 			for r := range pool {
 				require.Zero(t, f.ledger.Used(quota.Resource(r)), quota.Resource(r))

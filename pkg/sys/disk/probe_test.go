@@ -38,8 +38,7 @@ func withProbe(t *testing.T, test func(t *testing.T, p probeFixture)) {
 
 // writesAfter advances time by d, and returns the total number of writes that the probe has started.
 func (p probeFixture) writesAfter(d time.Duration) int {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	return p.files.Calls("write")
 }
 

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
@@ -30,8 +29,7 @@ func TestLimit_SamplesEachKindAndCountsDrops(t *testing.T) {
 
 		out.Reset()
 		child.Warn().Func(Sampled("user", "eve")).Msg("denied") // The limiter's mutex orders Reset before the timer's write.
-		time.Sleep(Period)
-		synctest.Wait()
+		synctest.Sleep(Period)
 		require.JSONEq(t, `{"level":"warn","line":"denied","dropped":91,"user":"eve","message":"similar lines dropped"}`, out.String())
 
 		out.Reset()

@@ -92,6 +92,8 @@ func parseAuthorization(authorization string) (name, password string) {
 	default:
 		password = authorization
 	}
-	name = password[:max(0, strings.LastIndexByte(password, '.'))]
-	return name, password
+	if name, _, hasName := strings.CutLast(password, "."); hasName {
+		return name, password
+	}
+	return "", password
 }

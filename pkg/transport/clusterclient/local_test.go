@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
@@ -39,8 +38,7 @@ func TestRouteTable_FollowsLocalPartner(t *testing.T) {
 		require.Empty(t, announce("here:1", "there:1"))
 		require.EqualValues(t, 2, lookups.Load())
 
-		time.Sleep(locateInterval)
-		synctest.Wait()
+		synctest.Sleep(locateInterval)
 		require.EqualValues(t, 4, lookups.Load())
 
 		require.Empty(t, announce("here:1", "here:2"))

@@ -179,8 +179,7 @@ func TestSpread_UsesFirstResponse(t *testing.T) {
 			before := closed.Load()
 			if node, elapsed := s.read(); node == "b" {
 				require.Equal(t, hedgeDelay+20*ms, elapsed)
-				time.Sleep(20 * ms)
-				synctest.Wait()
+				synctest.Sleep(20 * ms)
 				require.Equal(t, before+1, closed.Load())
 				break
 			}

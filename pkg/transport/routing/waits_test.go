@@ -25,8 +25,7 @@ func TestWaitTracker_ReportsSlowRequest(t *testing.T) {
 		// The success of another request must not hide it.
 		_, err := f.get()
 		require.NoError(t, err)
-		time.Sleep(time.Millisecond)
-		synctest.Wait()
+		synctest.Sleep(time.Millisecond)
 		require.True(t, f.options.Waits.IsStalled())
 
 		time.Sleep(StallTime + time.Millisecond)

@@ -37,8 +37,7 @@ func withFixture(t *testing.T, fn func(f *fixture)) {
 
 // wait sleeps for d and then waits until all goroutines are blocked.
 func (f *fixture) wait(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 // process is a monitor or node, named after its host.

@@ -53,8 +53,7 @@ func (c *Cluster) WaitSettled(what string, ok func() bool) {
 
 // settle waits for the process starts and exchanges of messages that are in progress, unless a test has slowed them.
 func settle() {
-	time.Sleep(10 * skew.Max)
-	synctest.Wait()
+	synctest.Sleep(10 * skew.Max)
 }
 
 // MapStatus returns the monitor's status of the default map.

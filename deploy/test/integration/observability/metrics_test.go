@@ -66,13 +66,13 @@ func (s *scraper) scrape() {
 
 func (s *scraper) scrapeTarget(from *framework.HTTPClient, job, instance, addr string) {
 	add := func(sample string) {
-		i := strings.LastIndexByte(sample, ' ')
-		name, labels, _ := strings.Cut(strings.TrimSuffix(sample[:i], "}"), "{")
+		metric, value, _ := strings.CutLast(sample, " ")
+		name, labels, _ := strings.Cut(strings.TrimSuffix(metric, "}"), "{")
 		series := fmt.Sprintf(`%s{cluster="main",job=%q,instance=%q,%s}`, name, job, instance, labels)
 		if s.series[series] == nil {
 			s.series[series] = slices.Repeat([]string{staleSample}, s.count-1)
 		}
-		s.series[series] = append(s.series[series], sample[i+1:])
+		s.series[series] = append(s.series[series], value)
 	}
 	resp := from.SendWithin(time.Second, http.MethodGet, addr+"/metrics", "")
 	if resp.Err != nil {

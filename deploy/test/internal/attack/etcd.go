@@ -122,7 +122,8 @@ func anonymousRequest(k kind, p parameters) proto.Message {
 }
 
 func etcdLogin(password string) proto.Message {
-	return &pb.AuthenticateRequest{Name: password[:strings.LastIndexByte(password, '.')], Password: password}
+	name, _, _ := strings.CutLast(password, ".")
+	return &pb.AuthenticateRequest{Name: name, Password: password}
 }
 
 func etcdWatch(create *pb.WatchCreateRequest) proto.Message {

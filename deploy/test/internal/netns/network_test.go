@@ -61,8 +61,7 @@ func (f *fixture) addHost(name string, last byte) *fakeTUN {
 
 // after waits for d and returns the marks of the packets that c has received.
 func (f *fixture) after(d time.Duration, c *fakeTUN) (got []byte) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	for {
 		select {
 		case data := <-c.got:
