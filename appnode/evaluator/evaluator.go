@@ -5,7 +5,7 @@
 //
 //  1. [Node.Prepare] compiles its scripts, on the caller's goroutine.
 //  2. The writer passes [Evaluator.Bind] to the store, which runs the programs unless the request is a duplicate (run.go).
-//  3. If the store records the result, the evaluator remembers which offers have run, for those that are chained to them.
+//  3. If the store records the result, the evaluator remembers which offers have run, for their successors.
 //
 // Whatever goes wrong with a program, it is undone and declined. Its proxy then runs it, and reports any error.
 //
@@ -41,8 +41,8 @@ const (
 
 	// maxLuaBytes limits the values of a script.
 	maxLuaBytes = 4 << 20
-	// maxChains limits the connections whose last offer one map remembers. Forgetting one costs it a round trip.
-	maxChains = 1024
+	// maxSequences limits the connections whose last offer one map remembers. Forgetting one costs it a round trip.
+	maxSequences = 1024
 )
 
 // Options configures [NewNode].
@@ -115,7 +115,7 @@ type Request struct {
 // WasCostly reports whether one of r's programs has used a large part of the budget. r may be nil.
 func (r *Request) WasCostly() bool { return r != nil && r.wasCostly.Load() }
 
-// link is the place of an offer in its connection's chain.
+// link is the place of an offer in its connection's sequence.
 type link struct{ connection, serial uint64 }
 
 // Precedes reports whether r has an earlier offer of a connection than other has. Either may be nil.
@@ -174,18 +174,18 @@ const (
 // Evaluator runs the offers for one map. Only the map's writer may use it, and must replace it whenever a record that it has
 // produced may not commit: at the end of an epoch, and after a rollback.
 type Evaluator struct {
-	node    *Node
-	log     zerolog.Logger
-	onPanic func()
-	owner   uint64
-	clock   executor.Clock
-	chains  *simplelru.LRU[uint64, uint64] // by connection, the serial of the last offer that has run completely
+	node      *Node
+	log       zerolog.Logger
+	onPanic   func()
+	owner     uint64
+	clock     executor.Clock
+	sequences *simplelru.LRU[uint64, uint64] // by connection, the serial of the last offer that has run completely
 }
 
 // NewEvaluator returns an evaluator that remembers nothing. It calls onPanic for each bug that it has logged and survived.
 func (n *Node) NewEvaluator(log zerolog.Logger, onPanic func()) *Evaluator {
 	e := &Evaluator{node: n, log: log, onPanic: onPanic, owner: n.owners.Add(1)}
-	e.chains, _ = simplelru.NewLRU[uint64, uint64](maxChains, nil) // It fails only for an invalid size.
+	e.sequences, _ = simplelru.NewLRU[uint64, uint64](maxSequences, nil) // It fails only for an invalid size.
 	return e
 }
 
@@ -231,7 +231,7 @@ func (c *call) decline(reason offer.Reason) store.CallResult {
 	return store.CallResult{Verdicts: slices.Repeat([]string{verdict}, len(c.request.txn.Then))}
 }
 
-// OnRecord implements [store.Call]. An offer without a record advances no chain: if its response were lost, it would run
+// OnRecord implements [store.Call]. An offer without a record advances no sequence: if its response were lost, it would run
 // again after its successor.
 func (c *call) OnRecord() {
 	if c.latest == nil {
@@ -239,7 +239,7 @@ func (c *call) OnRecord() {
 	}
 
 	for connection, serial := range c.latest.completed {
-		c.chains.Add(connection, serial)
+		c.sequences.Add(connection, serial)
 	}
 	for _, change := range c.latest.changes {
 		c.latest.Pages.Apply(c.owner, change.Change)

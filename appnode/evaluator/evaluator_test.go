@@ -57,8 +57,8 @@ func newOffer(connection, serial uint64, commands ...string) offer.Offer {
 	return o
 }
 
-func chained(o offer.Offer) offer.Offer {
-	o.IsChained = true
+func successor(o offer.Offer) offer.Offer {
+	o.IsSuccessor = true
 	return o
 }
 
@@ -95,32 +95,32 @@ func (p *primary) put(ops ...kv.Op) {
 	require.NoError(p, err)
 }
 
-func TestChain_RunsOnlyAfterCompletePredecessor(t *testing.T) {
+func TestSequence_RunsOnlyAfterCompletePredecessor(t *testing.T) {
 	p := newPrimary(t)
 	require.Equal(t, []string{"broken_chain", "complete 1", "complete 2"},
-		p.send(chained(newOffer(1, 3, "INCR n")), newOffer(1, 1, "INCR n"), chained(newOffer(1, 2, "INCR n"))))
+		p.send(successor(newOffer(1, 3, "INCR n")), newOffer(1, 1, "INCR n"), successor(newOffer(1, 2, "INCR n"))))
 	require.Equal(t, []string{"broken_chain", "needs_proxy 3", "broken_chain"},
-		p.send(chained(newOffer(2, 3, "INCR n")), chained(newOffer(1, 3, "INCR n", "INFO", "INCR n")), chained(newOffer(1, 4, "INCR n"))))
-	require.Equal(t, []string{"broken_chain", "complete 3"}, p.send(chained(newOffer(1, 4, "INCR n")), newOffer(1, 5, "GET n")))
-	require.Equal(t, []string{"broken_chain"}, p.send(chained(newOffer(1, 6, "INCR n"))), "its predecessor has no record")
+		p.send(successor(newOffer(2, 3, "INCR n")), successor(newOffer(1, 3, "INCR n", "INFO", "INCR n")), successor(newOffer(1, 4, "INCR n"))))
+	require.Equal(t, []string{"broken_chain", "complete 3"}, p.send(successor(newOffer(1, 4, "INCR n")), newOffer(1, 5, "GET n")))
+	require.Equal(t, []string{"broken_chain"}, p.send(successor(newOffer(1, 6, "INCR n"))), "its predecessor has no record")
 }
 
-func TestChain_IsNotAdvancedByRejectedWrites(t *testing.T) {
+func TestSequence_IsNotAdvancedByRejectedWrites(t *testing.T) {
 	p := newPrimary(t)
 	p.LimitBytes(1)
 	require.Equal(t, []string{"rejected", "rejected"}, p.send(newOffer(1, 1, "INCR n"), newOffer(2, 1, "GET n")))
 
 	p.LimitBytes(0)
-	require.Equal(t, []string{"broken_chain"}, p.send(chained(newOffer(1, 2, "INCR n"))))
+	require.Equal(t, []string{"broken_chain"}, p.send(successor(newOffer(1, 2, "INCR n"))))
 }
 
-func TestChain_TableIsBounded(t *testing.T) {
-	for others := maxChains - 2; others <= maxChains; others++ {
+func TestSequence_TableIsBounded(t *testing.T) {
+	for others := maxSequences - 2; others <= maxSequences; others++ {
 		p := newPrimary(t)
 		for connection := range uint64(1 + others) {
 			p.send(newOffer(connection, 1, "SET k v"))
 		}
-		require.Equal(t, others < maxChains, p.send(chained(newOffer(0, 2, "SET k v")))[0] == "complete OK")
+		require.Equal(t, others < maxSequences, p.send(successor(newOffer(0, 2, "SET k v")))[0] == "complete OK")
 	}
 }
 
@@ -158,9 +158,9 @@ func TestRequest_SurvivesPanic(t *testing.T) {
 	require.Equal(t, []string{"unknown_script", "complete 2"}, p.send(script, newOffer(2, 2, "INCR n")), "the caches are discarded")
 }
 
-func TestProgram_WaitsForReservationsOfItsWrites(t *testing.T) {
+func TestProgram_WaitsForIntentsOfItsWrites(t *testing.T) {
 	p := newPrimary(t)
-	p.put(executor.PutOp(redisformat.ReservationsOf("hot")+"1", "", 60_000), executor.PutOp(redisformat.ReservationsOf("n")+"permanent", "", 0))
+	p.put(executor.PutOp(redisformat.IntentsOf("hot")+"1", "", 60_000), executor.PutOp(redisformat.IntentsOf("n")+"permanent", "", 0))
 	require.Equal(t, []string{"reserved 1 <nil>"}, p.send(newOffer(1, 1, "INCR n", "LPOP hot", "RPUSH hot job")))
 
 	p.put(executor.PutOp(redisformat.LockKey, "", 60_000))
@@ -191,11 +191,11 @@ func FuzzRequest(f *testing.F) {
 	})
 }
 
-func TestChain_IsAdvancedByReadThatExpectsSuccessor(t *testing.T) {
+func TestSequence_IsAdvancedByReadThatExpectsSuccessor(t *testing.T) {
 	p, poll := newPrimary(t), newOffer(1, 1, "RPOP q")
 	poll.ExpectsSuccessor = true
 	p.send(poll)
-	require.Equal(t, []string{"complete 1"}, p.send(chained(newOffer(1, 2, "INCR n"))))
+	require.Equal(t, []string{"complete 1"}, p.send(successor(newOffer(1, 2, "INCR n"))))
 }
 
 func TestRequest_PrecedesLaterOffersOfItsConnections(t *testing.T) {

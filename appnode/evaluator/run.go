@@ -47,17 +47,17 @@ type run struct {
 	reader    *store.Reader
 	pinned    []scripting.Handle
 
-	hasReservations bool
-	peers           *presence.Peers // nil until a program needs them
+	hasIntents bool
+	peers      *presence.Peers // nil until a program needs them
 
 	longestProgram int64 // in steps; 0 until one has run
 	steps          int64
 	writeBytes     int
 	verdictBytes   int
 
-	completed      map[uint64]uint64 // like [Evaluator.chains]
-	continuesChain bool
-	changes        []*executor.Change
+	completed         map[uint64]uint64 // like [Evaluator.sequences]
+	continuesSequence bool
+	changes           []*executor.Change
 }
 
 func newRun(e *Evaluator, reader *store.Reader, pinned []scripting.Handle) *run {
@@ -76,7 +76,7 @@ func newRun(e *Evaluator, reader *store.Reader, pinned []scripting.Handle) *run 
 
 // evaluate runs the offers in order.
 func (r *run) evaluate(offers []kv.Op) store.CallResult {
-	r.hasReservations = r.isReserved(redisformat.ReservationPrefix)
+	r.hasIntents = r.hasIntent(redisformat.IntentPrefix)
 
 	verdicts := make([]string, len(offers))
 	for i := range offers {
@@ -91,7 +91,7 @@ func (r *run) evaluate(offers []kv.Op) store.CallResult {
 	return store.CallResult{
 		Verdicts:    verdicts,
 		Writes:      writes,
-		NeedsRecord: r.continuesChain, // Without one, the connection's next offers would have to wait.
+		NeedsRecord: r.continuesSequence, // Without one, the connection's next offers would have to wait.
 		Steps:       r.steps / stepsPerStoreStep,
 	}
 }
@@ -107,8 +107,8 @@ func (r *run) runOffer(encoded string, verdict *offer.VerdictBuilder) offer.Reas
 	switch {
 	case err != nil:
 		return offer.Unavailable
-	case o.IsChained && !r.hasCompleted(o.Connection, o.Serial-1):
-		return offer.BrokenChain
+	case o.IsSuccessor && !r.hasCompleted(o.Connection, o.Serial-1):
+		return offer.BrokenSequence
 	}
 
 	for _, p := range o.Programs {
@@ -124,7 +124,7 @@ func (r *run) runOffer(encoded string, verdict *offer.VerdictBuilder) offer.Reas
 	}
 
 	r.completed[o.Connection] = o.Serial
-	r.continuesChain = r.continuesChain || o.IsChained || o.ExpectsSuccessor
+	r.continuesSequence = r.continuesSequence || o.IsSuccessor || o.ExpectsSuccessor
 	return offer.Complete
 }
 
@@ -132,7 +132,7 @@ func (r *run) runOffer(encoded string, verdict *offer.VerdictBuilder) offer.Reas
 func (r *run) hasCompleted(connection, serial uint64) bool {
 	last, ok := r.completed[connection]
 	if !ok {
-		last, ok = r.evaluator.chains.Peek(connection)
+		last, ok = r.evaluator.sequences.Peek(connection)
 	}
 	return ok && last == serial
 }
@@ -159,8 +159,8 @@ func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *o
 		return offer.OverBudget
 	case err != nil:
 		return offer.NeedsProxy
-	case r.writesReservedKey(accesses):
-		return offer.Reserved
+	case r.meetsIntent(accesses):
+		return offer.MetIntent
 	}
 
 	writeBytes := int(max(0, x.Written))
@@ -215,22 +215,22 @@ func (r *run) bind(encoded offer.Program) (*executor.Program, offer.Reason) {
 
 var fixedCommand = &executor.Command{ReadOnly: true}
 
-// writesReservedKey reports whether the accesses must wait for a program that runs in a proxy. That would otherwise conflict
+// meetsIntent reports whether the accesses must wait for a program that runs in a proxy. That would otherwise conflict
 // forever on a busy key, and the write lock would exclude nothing.
-func (r *run) writesReservedKey(accesses []executor.Access) bool {
-	if !r.hasReservations || !slices.ContainsFunc(accesses, executor.Access.IsWrite) {
+func (r *run) meetsIntent(accesses []executor.Access) bool {
+	if !r.hasIntents || !slices.ContainsFunc(accesses, executor.Access.IsWrite) {
 		return false
 	}
 
-	isReserved := func(a executor.Access) bool {
-		return a.IsWrite() && r.isReserved(redisformat.ReservationsOf(a.Item.Key))
+	hasIntent := func(a executor.Access) bool {
+		return a.IsWrite() && r.hasIntent(redisformat.IntentsOf(a.Item.Key))
 	}
-	return r.isReserved(redisformat.ReservationsOf("")) || slices.ContainsFunc(accesses, isReserved)
+	return r.hasIntent(redisformat.IntentsOf("")) || slices.ContainsFunc(accesses, hasIntent)
 }
 
-// isReserved reports whether there is a reservation with that prefix. A key without a deadline would never go away, and so
+// hasIntent reports whether there is an intent with that prefix. A key without a deadline would never go away, and so
 // does not count.
-func (r *run) isReserved(prefix string) bool {
+func (r *run) hasIntent(prefix string) bool {
 	const maxExamined = 16 // Only other protocols can have put more there.
 
 	examined := 0

@@ -322,10 +322,10 @@ func TestOverlap_RollbackReleasesMemory(t *testing.T) {
 	})
 }
 
-// incr returns a request with one offer that increments the key n, and is chained unless it is its connection's first.
+// incr returns a request with one offer that increments the key n, and is a successor unless it is its connection's first.
 func incr(serial uint64) *kv.Txn {
 	o := offer.Offer{
-		Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1,
+		Release: version.Build(), Connection: 1, Serial: serial, IsSuccessor: serial > 1,
 		Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"incr", "n"}}}}},
 	}
 	return withID(kv.ID{Key: fmt.Sprint("incr", serial)}, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}})
@@ -340,8 +340,8 @@ func requireVerdict(t *testing.T, want offer.Reason, done <-chan outcome) {
 	require.Equal(t, want, verdict.Reason)
 }
 
-// A chain continues through the open batch, where a retry is a duplicate. It ends if that batch is discarded.
-func TestOverlap_RunsChainedOffers(t *testing.T) {
+// A sequence of offers continues through the open batch, where a retry is a duplicate. It ends if that batch is discarded.
+func TestOverlap_RunsSequenceOfOffers(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		_, release := stallOverlappedSync(a, nil)
 		pending := []<-chan outcome{a.sendAsync(incr(1)), a.sendAsync(incr(2)), a.sendAsync(incr(2))}
@@ -361,7 +361,7 @@ func TestOverlap_RunsChainedOffers(t *testing.T) {
 		require.Equal(t, problem.NoPrimary, (<-discarded).code())
 
 		a.replica.primary.space.dataDirLost.Store(false)
-		requireVerdict(t, offer.BrokenChain, a.sendAsync(incr(4)))
+		requireVerdict(t, offer.BrokenSequence, a.sendAsync(incr(4)))
 		f.requireSameState(a, b)
 		require.Equal(t, "2", b.appliedValue("n"))
 	})

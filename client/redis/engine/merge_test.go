@@ -43,7 +43,7 @@ func TestMerger_GivesEachConnectionItsReply(t *testing.T) {
 		require.Equal(f.T, "OK; 5; nil", redistest.JoinReplies(sendTogether(f, "MSET a x b 2", "INCRBY c 5", "SET d 1 XX")))
 		require.Equal(f.T, `["x" "2"]; 0; "5"`, redistest.JoinReplies(sendTogether(f, "MGET a b", "EXISTS d", "GET c")))
 		require.EqualValues(f.T, 1, f.Commits.Load())
-		require.EqualValues(f.T, 1+1+2, f.Reads.Load(), "the first learns the feature level")
+		require.EqualValues(f.T, 1+2, f.Reads.Load())
 		require.EqualValues(f.T, 6+2, f.Commands.Load())
 
 		require.Equal(f.T, "3; -"+string(resp.ReplyNotInteger), redistest.JoinReplies(sendTogether(f, "INCR b", "INCR a")))

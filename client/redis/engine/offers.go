@@ -20,15 +20,16 @@ import (
 // pkg/redis/DESIGN.md.
 //
 // [Conn.Execute] makes one offer at a time, and waits for it. A connection that is shared by many callers uses [Conn.Offer]
-// instead, and keeps reading commands. Each such offer is chained to the one before it, so it runs only if that has run
-// completely. Once one has not, the connection must learn the outcome of all before it sends any of their programs again.
+// instead, and keeps reading commands. Each such offer continues the sequence of the one before it, so it runs only if
+// that has run completely. Once one has not, the connection must learn the outcome of all before it sends any of their
+// programs again.
 
 const (
 	// maxFlights limits the offers that a connection has in flight.
 	maxFlights = 32
-	// reservedDelay is the pause before a program that has met a reservation is offered again. Running it in the proxy would
-	// make it conflict and reserve in turn, so one slow script could keep a busy queue on that path.
-	reservedDelay = 2 * time.Millisecond
+	// intentDelay is the pause before a program that has met an intent is offered again. Running it in the proxy would
+	// make it conflict and place intents in turn, so one slow script could keep a busy queue on that path.
+	intentDelay = 2 * time.Millisecond
 	// maxOfferWait is how long a program is offered in vain before it runs in the proxy, where it is sure to get a turn.
 	maxOfferWait = time.Second
 )
@@ -41,8 +42,8 @@ type offerState struct {
 	waitingSince time.Time    // the first such verdict
 }
 
-// chain holds a connection's offers.
-type chain struct {
+// sequence holds a connection's offers.
+type sequence struct {
 	connection, serial uint64
 	flights            []*flight // oldest first; without those that have been settled
 }
@@ -70,8 +71,8 @@ func (c *Conn) executeInPrimary(ctx context.Context, id kv.MapID, programs []*Pr
 		if f == nil {
 			return 0, nil
 		}
-		if programs[0].offer.reason == offer.Reserved {
-			if err := wake.Sleep(ctx, reservedDelay); err != nil {
+		if programs[0].offer.reason == offer.MetIntent {
+			if err := wake.Sleep(ctx, intentDelay); err != nil {
 				return 0, err
 			}
 		}
@@ -89,7 +90,7 @@ func (c *Conn) executeInPrimary(ctx context.Context, id kv.MapID, programs []*Pr
 // since is when the programs arrived. They are withdrawn if the cluster has had an outage since then, because only the
 // connection's goroutine can tell whether the client is still there.
 func (c *Conn) Offer(ctx context.Context, programs []*Program, since time.Time, done func()) bool {
-	if len(c.chain.flights) == maxFlights || len(c.engine.offerable(programs)) < len(programs) {
+	if len(c.sequence.flights) == maxFlights || len(c.engine.offerable(programs)) < len(programs) {
 		return false
 	}
 	id, err := c.FindMap(ctx)
@@ -103,7 +104,7 @@ func (c *Conn) Offer(ctx context.Context, programs []*Program, since time.Time, 
 
 	f.since = since
 	f.done = make(chan struct{})
-	c.chain.flights = append(c.chain.flights, f)
+	c.sequence.flights = append(c.sequence.flights, f)
 
 	client := hurried{since: since}
 	await := c.engine.launch(routing.WithWantedFunc(ctx, client.IsWanted), client, f, t)
@@ -136,18 +137,18 @@ func (c hurried) IsWanted(lastOutage time.Time) bool { return !lastOutage.After(
 
 // OldestOffer returns the since of the oldest offer that has not been settled, and reports whether there is one.
 func (c *Conn) OldestOffer() (since time.Time, ok bool) {
-	if len(c.chain.flights) == 0 {
+	if len(c.sequence.flights) == 0 {
 		return time.Time{}, false
 	}
-	return c.chain.flights[0].since, true
+	return c.sequence.flights[0].since, true
 }
 
 // SettleOffers applies the outcomes that are known, in order and without waiting. It returns false if a program has not run,
 // in which case the caller must call [Conn.AwaitOffers] before it offers more.
 func (c *Conn) SettleOffers() (ok bool) {
-	for len(c.chain.flights) > 0 {
+	for len(c.sequence.flights) > 0 {
 		select {
-		case <-c.chain.flights[0].done:
+		case <-c.sequence.flights[0].done:
 		default:
 			return true
 		}
@@ -161,15 +162,15 @@ func (c *Conn) SettleOffers() (ok bool) {
 
 // AwaitOffers waits for all offers, and applies their outcomes. The programs that have not run can then be executed.
 func (c *Conn) AwaitOffers() {
-	for len(c.chain.flights) > 0 {
-		<-c.chain.flights[0].done
+	for len(c.sequence.flights) > 0 {
+		<-c.sequence.flights[0].done
 		c.settleOldest()
 	}
 }
 
 func (c *Conn) settleOldest() (isComplete bool) {
-	isComplete, _ = c.settle(c.chain.flights[0]) // An outage recurs when the programs are executed.
-	c.chain.flights = slices.Delete(c.chain.flights, 0, 1)
+	isComplete, _ = c.settle(c.sequence.flights[0]) // An outage recurs when the programs are executed.
+	c.sequence.flights = slices.Delete(c.sequence.flights, 0, 1)
 	return isComplete
 }
 
@@ -190,7 +191,7 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 
 	// Reads go through the journal only while they must follow a write, or one write would send all later ones there.
 	f := &flight{mapID: id, programs: slices.Clone(programs), mayWrite: slices.ContainsFunc(programs, (*Program).MayWrite)}
-	followsWrite := slices.ContainsFunc(c.chain.flights, func(earlier *flight) bool { return earlier.mayWrite })
+	followsWrite := slices.ContainsFunc(c.sequence.flights, func(earlier *flight) bool { return earlier.mayWrite })
 	if !f.mayWrite && !followsWrite && !slices.ContainsFunc(programs, (*Program).readsClock) {
 		return nil, nil
 	}
@@ -208,12 +209,12 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 		}
 	}
 
-	c.chain.serial++
+	c.sequence.serial++
 	o.Header = offer.Header{
 		Release:          c.engine.options.Release,
-		Connection:       c.chain.connection,
-		Serial:           c.chain.serial,
-		IsChained:        len(c.chain.flights) > 0,
+		Connection:       c.sequence.connection,
+		Serial:           c.sequence.serial,
+		IsSuccessor:      len(c.sequence.flights) > 0,
 		ExpectsSuccessor: expectsSuccessor,
 		StaleSubscribers: c.engine.recorder.Stale(),
 	}

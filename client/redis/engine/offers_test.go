@@ -127,10 +127,10 @@ func TestOffer_PausesWhilePrimaryRunsNone(t *testing.T) {
 	})
 }
 
-func TestOffer_WaitsForReservationBeforeItRunsInProxy(t *testing.T) {
+func TestOffer_WaitsForIntentBeforeItRunsInProxy(t *testing.T) {
 	for ttl, runsInPrimary := range map[time.Duration]bool{engine.MaxOfferWait / 2: true, 2 * engine.MaxOfferWait: false} {
 		inPrimary(t, func(f *redistest.Fixture) {
-			f.Write(executor.PutOp(redisformat.ReservationsOf("q")+"0", "", ttl.Milliseconds()))
+			f.Write(executor.PutOp(redisformat.IntentsOf("q")+"0", "", ttl.Milliseconds()))
 
 			start := time.Now()
 			require.Equal(f.T, "1", f.Connect().Do("RPUSH q job"))
@@ -158,7 +158,7 @@ func TestOffer_LetsSlowScriptFinishOnBusyKey(t *testing.T) {
 		const script = `EVAL "for i = 1, 1e6 do end return redis.call('lpush', 'q', 'report')" 1 q`
 		require.NotRegexp(f.T, "^-", f.AddProxy(5*time.Millisecond).Connect().Do(script))
 		require.Less(f.T, time.Now(), end)
-		require.NotZero(f.T, busy.TakeVerdicts()[offer.Reserved])
+		require.NotZero(f.T, busy.TakeVerdicts()[offer.MetIntent])
 
 		producers.Wait()
 		require.Zero(f.T, f.Reads.Load()+int64(busy.TakeVerdicts()[offer.NeedsProxy]))

@@ -20,17 +20,17 @@ import (
 type commitUnit struct {
 	batches []*batch
 	changes []*executor.Change
-	txn     *kv.Txn // reserves keys if it has a conflict
+	txn     *kv.Txn // places intents if it has a conflict
 	isValid bool    // it has committed
 }
 
-// commit sends the units, and the claims of the blocked batches, in one transaction. It finishes the batches that
+// commit sends the units, and the intents of the blocked batches, in one transaction. It finishes the batches that
 // succeed or fail permanently, and returns the transaction's error.
 func (r *round) commit() error {
 	if r.isLarge {
-		r.reservations.setTTL(renewalInterval)
+		r.intents.setTTL(renewalInterval)
 	} else {
-		r.reservations.setTTL(max(time.Since(r.usage.started), r.roundTime))
+		r.intents.setTTL(max(time.Since(r.usage.started), r.roundTime))
 	}
 
 	if r.mayPatch() {
@@ -63,8 +63,8 @@ func (r *round) commit() error {
 		}
 	}
 	for _, b := range r.blocked {
-		// A full map or a read-only login cannot claim. If there were units, one of them may be the cause instead.
-		b.report(retry.Attempt{Outcome: retry.Blocked, ReservationsRejected: resp.IsRejection(err) && len(pending) == 0})
+		// A full map or a read-only login cannot place intents. If there were units, one of them may be the cause instead.
+		b.report(retry.Attempt{Outcome: retry.Blocked, IntentsRejected: resp.IsRejection(err) && len(pending) == 0})
 	}
 	return err
 }
@@ -77,10 +77,10 @@ func (r *round) mayPatch() bool {
 
 // send sends the round's transaction, if it needs one, and sets isValid of the units that it has applied.
 func (r *round) send(pending []*commitUnit) (replicas int, err error) {
-	var claims []kv.Op
+	var puts []kv.Op
 	for _, b := range r.blocked {
 		if !r.isMapFull || b.reserveShare != kv.NoReserve { // Workers would wait for the turn of a push that then fails.
-			claims = r.reservations.appendClaims(claims, b)
+			puts = r.intents.appendPuts(puts, b)
 		}
 	}
 
@@ -89,13 +89,13 @@ func (r *round) send(pending []*commitUnit) (replicas int, err error) {
 	t := &kv.Txn{Map: r.mapID, Reserve: r.reserveClaim()}
 	if len(pending) == 1 {
 		only := pending[0].txn
-		t.If, t.Then, t.Else = only.If, only.Then, append(only.Else, claims...)
+		t.If, t.Then, t.Else = only.If, only.Then, append(only.Else, puts...)
 	} else {
 		for _, u := range pending {
 			t.Then = append(t.Then, executor.NestedOp(u.txn))
 		}
 	}
-	t.Then = append(t.Then, claims...)
+	t.Then = append(t.Then, puts...)
 
 	switch {
 	case len(pending) == 0 && (len(t.Then) == 0 || r.lock != nil):
@@ -192,13 +192,13 @@ func (r *round) prepare(u *commitUnit) error {
 	}
 	r.summarizeConditions(t)
 
-	// Only writers reserve keys, because a read-only login could not.
+	// Only writers place intents, because a read-only login could not.
 	writes := len(t.Then) > 0
 	for _, b := range u.batches {
-		t.Then = r.reservations.appendReleases(t.Then, b)
+		t.Then = r.intents.appendReleases(t.Then, b)
 		if writes && r.lock == nil {
 			b.guessContended(r.Items)
-			t.Else = r.reservations.appendClaims(t.Else, b)
+			t.Else = r.intents.appendPuts(t.Else, b)
 		}
 	}
 	u.txn = t
@@ -252,7 +252,7 @@ func (r *round) addItem(t *kv.Txn, u *commitUnit, it *executor.Item) {
 	}
 
 	if r.lock == nil {
-		t.If = append(t.If, notReserved(it.Key, r.priorities[it.Key]))
+		t.If = append(t.If, noIntent(it.Key, r.priorities[it.Key]))
 	}
 
 	var change *executor.Change
@@ -331,13 +331,13 @@ func (r *round) handleFailure(u *commitUnit, err error) {
 			continue
 		}
 		b.reportError(retry.Attempt{
-			Outcome:              retry.CommitRejected,
-			Wrote:                len(b.writeSet) > 0,
-			ReadLate:             b.hasLateItems(),
-			PutsTooLarge:         u.txn != nil && putBytes(u.txn.Then) > kv.MaxTxn,
-			ReservationsRejected: u.txn != nil && len(u.txn.Else) > 0,
-			UsedPatches:          r.Differ != nil,
-			ReserveUnclaimed:     !r.isMapFull && b.reserveShare != kv.NoReserve,
+			Outcome:         retry.CommitRejected,
+			Wrote:           len(b.writeSet) > 0,
+			ReadLate:        b.hasLateItems(),
+			PutsTooLarge:    u.txn != nil && putBytes(u.txn.Then) > kv.MaxTxn,
+			IntentsRejected: u.txn != nil && len(u.txn.Else) > 0,
+			UsedPatches:     r.Differ != nil,
+			ReserveUnclaimed: !r.isMapFull && b.reserveShare != kv.NoReserve,
 		}, err)
 	}
 }

@@ -126,7 +126,7 @@ func (c *committer) run(batches []*batch, own *batch) {
 		batches = dropFinished(batches)
 
 		switch {
-		case len(batches) < before, c.hasCommitted: // After a conflict, others wait for its reservations.
+		case len(batches) < before, c.hasCommitted: // After a conflict, others wait for its intents.
 		case isLocked:
 			select {
 			case <-c.arrived:
@@ -200,16 +200,16 @@ func (c *committer) executeRound(batches []*batch) (_ []*batch, isLocked bool) {
 		c.roundTimes = [2]time.Duration{c.roundTimes[1], time.Since(start)}
 	}
 
-	// The reservations of a large write would expire if it had to wait for another one.
+	// The intents of a large write would expire if it had to wait for another one.
 	if c.writesLarge() {
-		return slices.Concat(chosen, others), r.reservations.isLocked()
+		return slices.Concat(chosen, others), r.intents.isLocked()
 	}
 
 	// Batches that were not tried go first, so that a batch that keeps failing cannot starve them.
 	if r.lane != retry.OrdinaryLane {
 		others = c.addArrivals(others, false)
 	}
-	return slices.Concat(chosen[tried:], others, chosen[:tried]), r.reservations.isLocked()
+	return slices.Concat(chosen[tried:], others, chosen[:tried]), r.intents.isLocked()
 }
 
 // dropFinished removes the batches that are done, or whose clients have left.

@@ -94,28 +94,28 @@ func TestBlindWrite_ReachesHistoryIfDeletedAgain(t *testing.T) {
 	})
 }
 
-func TestContention_FirstConflictReservesKey(t *testing.T) {
+func TestContention_FirstConflictPlacesIntent(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		const prefix = redisformat.ReservedPrefix + "reservation/"
-		var reserved []int // before each commit
+		var intents []int // before each commit
 		f.Intercept(func(ctx context.Context, t *kv.Txn) error {
 			if !t.Writes() {
 				return nil
 			}
-			if len(reserved) == 0 {
+			if len(intents) == 0 {
 				f.Write(executor.PutOp("hot", "1", 0))
 			}
 
 			res, err := f.Map.Range(ctx, &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)})
 			require.NoError(f.T, err)
-			reserved = append(reserved, len(res.Entries))
+			intents = append(intents, len(res.Entries))
 			return nil
 		})
 
 		start := time.Now()
 		require.Equal(f.T, "2", f.Connect().Do(redistest.IncrementScript("hot")))
-		require.Equal(f.T, []int{0, 1}, reserved)
-		require.Zero(f.T, time.Since(start), "other proxies wait for the reservation")
+		require.Equal(f.T, []int{0, 1}, intents)
+		require.Zero(f.T, time.Since(start), "other proxies wait for the intent")
 	})
 }
 
@@ -135,7 +135,7 @@ func TestContention_WidensStarvingProgram(t *testing.T) {
 	})
 }
 
-// contendInFullMap makes a faster proxy change the key "hot" whenever it may, in a map without space for a reservation.
+// contendInFullMap makes a faster proxy change the key "hot" whenever it may, in a map without space for an intent.
 // Attempts to take the lock fail with lockErr, unless that is nil.
 func contendInFullMap(f *redistest.Fixture, lockErr error) {
 	f.Write(executor.PutOp("hot", "1", 0))
@@ -171,7 +171,7 @@ func TestContention_GivesUpOnRejectedLock(t *testing.T) {
 	})
 }
 
-// The script reads a month's counters, and runs for longer than any reservation lasts. Another proxy keeps raising today's.
+// The script reads a month's counters, and runs for longer than any intent lasts. Another proxy keeps raising today's.
 func TestContention_RepeatsLongProgramOnce(t *testing.T) {
 	const script = `for day = 1, 30 do redis.call('get', 'day:' .. day) end
 for i = 1, 2e6 do end
@@ -211,8 +211,8 @@ return redis.call('incr', 'reports')`
 	})
 }
 
-// The programs run quickly, but their transfers outlast a reservation. Another proxy keeps writing one of their keys,
-// and the quick rounds of a neighbor keep the reservations short.
+// The programs run quickly, but their transfers outlast an intent. Another proxy keeps writing one of their keys,
+// and the quick rounds of a neighbor keep the intents short.
 func TestContention_KeepsTurnDuringTransfers(t *testing.T) {
 	keys := keyNames("k%03d", 120)
 	for name, isSlow := range map[string]func(*kv.Txn) bool{

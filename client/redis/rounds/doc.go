@@ -16,7 +16,7 @@
 //
 //   - A committer is a goroutine that runs one round after another.
 //   - A lane is a class of batches that may share a round. Those that keep failing leave the ordinary lane.
-//   - A reservation makes later writes to a contended key wait for a batch that has had a conflict on it.
+//   - An intent makes later writes to a contended key wait for a batch that has had a conflict on it.
 //   - A wide program lists keys or uses too many to validate each, and so runs under the write lock.
 //   - A trial is an execution that is discarded, and only predicts which keys a script will read.
 //   - The reserve is memory that the nodes keep beyond their limits, so that workers can still take jobs from a full map.
@@ -37,8 +37,8 @@
 //
 // Proxies never talk to each other, so only the primary orders their pushes. If two have both read revision 7, the
 // transaction that the primary evaluates first wins. The other fails validation, reads the list with the winner's
-// element, and pushes onto that. A distant proxy could lose that race forever, so its failed commit reserves
-// the key, and writes that arrived later wait for their turn (reservation.go).
+// element, and pushes onto that. A distant proxy could lose that race forever, so its failed commit places an
+// intent on the key, and writes that arrived later wait for their turn (intent.go).
 //
 // # Retries
 //
@@ -58,7 +58,7 @@
 //     also fails the similar writes of the same pipeline, even if another client has made space since.
 //   - An outage delays a program, but does not fail it. A commit that was sent waits until its outcome is known, and
 //     its programs run again if it was not applied.
-//   - Safety depends only on validation. Reservations merely decide when a program runs, and every commit validates the
+//   - Safety depends only on validation. Intents merely decide when a program runs, and every commit validates the
 //     state of the write lock. Under that lock, a key that is only deleted may have expired in the meantime.
 //
 // # Limits

@@ -38,7 +38,9 @@ type execution struct {
 
 func (r *round) newExecution(p *Program) *execution {
 	x := &execution{round: r, program: p}
-	limits := executor.Limits{Steps: r.runner.maxSteps, Bytes: r.env.Limits.Program, Value: r.env.Limits.Value, Reads: maxLateReads}
+	limits := executor.Limits{
+		Steps: r.runner.maxSteps, Bytes: r.env.Limits.Program, Value: r.env.Limits.Value, Reads: maxLateReads,
+	}
 	o := executor.Options{
 		Source:            x,
 		Now:               r.runner.clock.Next(time.Now),

@@ -17,7 +17,7 @@ const (
 	MaxRoundWrites    = maxRoundWrites
 	MaxRanges         = maxRanges
 	RetryDelay        = retryDelay
-	ReservationTTL    = reservationTTL
+	IntentTTL         = intentTTL
 	DefaultMaxSteps   = defaultMaxSteps
 )
 
@@ -30,8 +30,8 @@ var (
 	ErrKeysExceedMemory = errKeysExceedMemory
 	ErrTooManyReads     = errTooManyReads
 	ErrContended        = errContended
-	ReservationKey      = reservationKey
-	ListReservationsOp  = listReservationsOp
+	IntentKey           = intentKey
+	ListIntentsOp       = listIntentsOp
 )
 
 func (r *Runner) SweepMap(ctx context.Context) error { return r.env.Sweep(ctx) }

@@ -87,7 +87,7 @@ func TestReserve_LetsWorkersDrainFullMap(t *testing.T) {
 	})
 }
 
-// Workers need space for their reservations too, or the proxy that is nearer to the primary wins nearly every job.
+// Workers need space for their intents too, or the proxy that is nearer to the primary wins nearly every job.
 func TestReserve_LetsWorkersTakeTurns(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()

@@ -314,7 +314,7 @@ func TestLargeTransfer_DelaysNoSmallCommand(t *testing.T) {
 	})
 }
 
-// Each transfer takes longer than any reservation lasts, and the list changes throughout.
+// Each transfer takes longer than any intent lasts, and the list changes throughout.
 func TestLargeWrite_WinsBusyKey(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		sent, value := slowPages(f.Proxy, time.Second), redistest.Blob(6*redistest.MiB)
@@ -333,16 +333,16 @@ func TestLargeWrite_WinsBusyKey(t *testing.T) {
 	})
 }
 
-// A reservation fails one stage, but has ended by the time of the commit.
+// An intent fails one stage, but has ended by the time of the commit.
 func TestLargeWrite_NeverAdoptsIncompletePages(t *testing.T) {
 	for failing := range int64(3) {
 		redistest.Run(t, func(f *redistest.Fixture) {
 			var stages atomic.Int64
-			reservation := rounds.ReservationKey("k", "0")
+			intent := rounds.IntentKey("k", "0")
 			f.Intercept(func(_ context.Context, t *kv.Txn) error {
-				f.Write(kv.Op{Kind: kv.OpDelete, Key: reservation})
+				f.Write(kv.Op{Kind: kv.OpDelete, Key: intent})
 				if t.Size() > redistest.MiB && stages.Add(1) == failing+1 {
-					f.Write(executor.PutOp(reservation, "", 1000))
+					f.Write(executor.PutOp(intent, "", 1000))
 				}
 				return nil
 			})

@@ -15,8 +15,8 @@ import (
 )
 
 // The write lock stops all other Redis writes to a map, as every script does on Redis. A round takes it for a wide program
-// (wide.go), or for a batch that conflicts on more keys than it can reserve. In a full map that is any key, because only
-// the lock is exempt from the memory limits.
+// (wide.go), or for a batch that conflicts on more keys than it may have intents. In a full map that is any key, because
+// only the lock is exempt from the memory limits.
 //
 // The lock is one key with a TTL, which its holder renews. Every other write is conditional on its absence, and the
 // holder's commit on its revision, which is a fencing token. A holder that stalls therefore loses only its own work.
@@ -36,8 +36,8 @@ const (
 	lockPenalty = 30 * time.Second
 )
 
-// NotLocked is the condition that nothing has reserved the whole map, as the lock does.
-var NotLocked = notReserved(wholeMap, lowestPriority)
+// NotLocked is the condition that nothing has an intent on the whole map, as the lock has.
+var NotLocked = noIntent(wholeMap, lowestPriority)
 
 // writeLock is the write lock while a round holds it.
 type writeLock struct {

@@ -84,14 +84,14 @@ func TestWriteLock_YieldsBetweenPrograms(t *testing.T) {
 	})
 }
 
-// The batch that has reserved the key waits for the lock, so the holder must not wait for it in turn.
-func TestWriteLock_OverridesReservations(t *testing.T) {
+// The batch that has an intent on the key waits for the lock, so the holder must not wait for it in turn.
+func TestWriteLock_OverridesIntents(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
-		f.Write(executor.PutOp(rounds.ReservationKey("n", "0"), "", rounds.ReservationTTL.Milliseconds()))
+		f.Write(executor.PutOp(rounds.IntentKey("n", "0"), "", rounds.IntentTTL.Milliseconds()))
 
 		start := time.Now()
 		require.Equal(f.T, "1", f.Connect().Do(wideIncrement))
-		require.Less(f.T, time.Since(start), rounds.ReservationTTL)
+		require.Less(f.T, time.Since(start), rounds.IntentTTL)
 	})
 }
 

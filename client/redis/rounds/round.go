@@ -33,14 +33,14 @@ type round struct {
 
 	chosen   []*batch // the batches whose keys the snapshot includes
 	executed []*batch // those that have run, in order, and await the commit
-	blocked  []*batch // those that wait for a reservation, or need a later snapshot
+	blocked  []*batch // those that wait for an intent, or need a later snapshot
 
 	// What it has read.
-	snapshot     snapshot
-	index        *prefixIndex // nil outside [retry.WideLane]
-	reservations reservations
-	pageQueue    pageQueue
-	turn         bulkTurn
+	snapshot  snapshot
+	index     *prefixIndex // nil outside [retry.WideLane]
+	intents   intents
+	pageQueue pageQueue
+	turn      bulkTurn
 
 	// What its programs have done.
 	executor.Workspace
@@ -105,7 +105,7 @@ func (r *round) run(reads []keyRead) (tried int) {
 }
 
 func (r *round) runPhases(reads []keyRead) (tried int, _ error) {
-	r.renewReservations()
+	r.renewIntents()
 	if err := r.loadSnapshot(reads); err != nil {
 		r.handleReadError(err)
 		return len(r.chosen), err
@@ -132,13 +132,13 @@ func (r *round) loadSnapshot(reads []keyRead) error {
 	}
 
 	var err error
-	withReservations := !r.onlyReads || isPinned // A plain read waits for none.
+	withIntents := !r.onlyReads || isPinned // A plain read waits for none.
 	withPeers := slices.ContainsFunc(r.chosen, (*batch).mayUsePeers)
-	r.reservations, err = r.snapshot.load(reads, withReservations, withPeers)
+	r.intents, err = r.snapshot.load(reads, withIntents, withPeers)
 
 	// Several programs run singly instead, so that one's keys do not use up the memory of another.
 	if problem.CodeOf(err) == problem.TooLarge && r.chosen[0].isAlone() && !r.chosen[0].prefersLazyValues() {
-		r.reservations, err = r.snapshot.loadInParts(reads, withPeers)
+		r.intents, err = r.snapshot.loadInParts(reads, withPeers)
 	}
 	return err
 }
@@ -194,12 +194,12 @@ func (r *round) isFull() bool {
 	return r.snapshot.err != nil || r.usage.isAtLimit() || len(r.Items) > maxRoundItems
 }
 
-// executeBatch adds a batch to r.executed or, if it would write a reserved key, to r.blocked. It does neither if it
+// executeBatch adds a batch to r.executed or, if an intent is in its way, to r.blocked. It does neither if it
 // returns an error, which is from [round.executeProgram].
 func (r *round) executeBatch(b *batch) error {
-	r.reservations.assignPriority(b)
+	r.intents.assignPriority(b)
 	keysChanged := b.noteChanges(r.Items)
-	b.retry.OnSnapshot(keysChanged, b.hasTooManyToReserve())
+	b.retry.OnSnapshot(keysChanged, b.hasMaxIntents())
 	if r.mustWait(b) { // It would most likely write the same keys as last time.
 		r.blocked = append(r.blocked, b)
 		return nil

@@ -9,7 +9,7 @@ import (
 )
 
 // A round executes no further programs once they have written or returned this many bytes, or used this much time. The
-// time is far below [reservationTTL], so that a round can commit within a reservation.
+// time is far below [intentTTL], so that a round can commit before its intents expire.
 const (
 	maxRoundWrites  = 1 << 20
 	maxRoundReplies = kv.MaxRead

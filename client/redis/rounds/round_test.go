@@ -141,7 +141,7 @@ func TestRound_SplitsLargePrograms(t *testing.T) {
 	})
 }
 
-// A client of another protocol ignores reservations, and changes the key before every commit.
+// A client of another protocol ignores intents, and changes the key before every commit.
 func TestCommitter_FailsOnlyStarvedProgram(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.SetLatency(20 * time.Millisecond)
@@ -172,7 +172,7 @@ func TestCommitter_SeparatesBystanderFromStarvedProgram(t *testing.T) {
 }
 
 // Four proxies compete, one of them from farther away. Two of them use the keys in opposite orders.
-func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
+func TestIntents_PreventStarvationAndDeadlock(t *testing.T) {
 	const rounds, clients = 20, 3
 	redistest.Run(t, func(f *redistest.Fixture) {
 		commands := []string{redistest.IncrementScript("a", "b"), redistest.IncrementScript("b", "a"), "INCR a", redistest.IncrementScript("a", "b")}
@@ -195,33 +195,33 @@ func TestReservations_PreventStarvationAndDeadlock(t *testing.T) {
 		wg.Wait()
 
 		require.Equal(f.T, fmt.Sprintf(`["%d" "%d"]`, rounds*clients*(11+7+22+1), rounds*clients*(11+7+1)), f.Connect().Do("MGET a b"))
-		require.Zero(f.T, reservations(f))
+		require.Zero(f.T, intents(f))
 	})
 }
 
-// The reservation's proxy has died. Only Redis writes to that key wait, and only until it expires.
-func TestReservation_DelaysOnlyWritesToItsKey(t *testing.T) {
+// The intent's proxy has died. Only Redis writes to that key wait, and only until it expires.
+func TestIntent_DelaysOnlyWritesToItsKey(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(executor.PutOp(rounds.ReservationKey("hot", "0"), "", rounds.ReservationTTL.Milliseconds()),
-			executor.PutOp(rounds.ReservationKey("other", "0"), "", 0))
+		f.Write(executor.PutOp(rounds.IntentKey("hot", "0"), "", rounds.IntentTTL.Milliseconds()),
+			executor.PutOp(rounds.IntentKey("other", "0"), "", 0))
 		start := time.Now()
 		simple, script := f.Connect().DoAsync("INCR hot"), f.Connect().DoAsync(redistest.IncrementScript("hot"), redistest.IncrementScript("next"))
 
-		time.Sleep(rounds.ReservationTTL / 2)
+		time.Sleep(rounds.IntentTTL / 2)
 		require.Equal(f.T, "1; nil; nil", f.Connect().Do(redistest.IncrementScript("other"), "GETEX hot", "GET next"))
-		require.InDelta(f.T, rounds.ReservationTTL/2, time.Since(start), float64(2*rounds.RetryDelay))
+		require.InDelta(f.T, rounds.IntentTTL/2, time.Since(start), float64(2*rounds.RetryDelay))
 
 		require.Contains(f.T, []string{"1 2; 1", "2 1; 1"}, <-simple+" "+<-script)
-		require.InDelta(f.T, rounds.ReservationTTL, time.Since(start), float64(5*rounds.RetryDelay))
-		require.Zero(f.T, reservations(f)-1, "only the permanent key remains")
+		require.InDelta(f.T, rounds.IntentTTL, time.Since(start), float64(5*rounds.RetryDelay))
+		require.Zero(f.T, intents(f)-1, "only the permanent key remains")
 	})
 }
 
-// A script that no longer writes when its turn comes, such as a limiter at its limit, must not leave its reservation behind.
-func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
+// A script that no longer writes when its turn comes, such as a limiter at its limit, must not leave its intent behind.
+func TestIntent_IsReleasedWithoutWrite(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if t.Writes() && reservations(f) == 0 {
+			if t.Writes() && intents(f) == 0 {
 				f.Write(kv.Op{Kind: kv.OpPut, Key: "n", Increment: true, Value: "1"})
 			}
 			return nil
@@ -229,15 +229,15 @@ func TestReservation_IsReleasedWithoutWrite(t *testing.T) {
 		reply := f.Connect().Do(`EVAL "if redis.call('get', KEYS[1]) ~= '1' then return redis.call('incr', KEYS[1]) end" 1 n`)
 		require.Equal(f.T, "nil", reply)
 		require.EqualValues(f.T, 2, f.Commits.Load())
-		require.Zero(f.T, reservations(f))
+		require.Zero(f.T, intents(f))
 	})
 }
 
-// A program that runs singly must still reserve a contended key that it has not declared.
-func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
+// A program that runs singly must still place an intent on a contended key that it has not declared.
+func TestIntent_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if reservations(f) == 0 {
+			if intents(f) == 0 {
 				f.Write(executor.PutOp("hot", "0", 0))
 			}
 			return rejectHugeWrite(t)
@@ -247,12 +247,12 @@ func TestReservation_CoversUndeclaredKeyAfterRejection(t *testing.T) {
 	})
 }
 
-// The cluster rejects another program's write while a batch waits for its turn. The batch must still be able to reserve.
-func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
+// The cluster rejects another program's write while a batch waits for its turn. The batch must still be able to place intents.
+func TestIntent_SurvivesOtherProgramsRejection(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		f.Write(executor.PutOp(rounds.ReservationKey("hot", "0"), "", rounds.ReservationTTL.Milliseconds()))
+		f.Write(executor.PutOp(rounds.IntentKey("hot", "0"), "", rounds.IntentTTL.Milliseconds()))
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if reservations(f) == 0 {
+			if intents(f) == 0 {
 				f.Write(executor.PutOp("hot", "0", 0))
 			}
 			return rejectHugeWrite(t)
@@ -261,25 +261,25 @@ func TestReservation_SurvivesOtherProgramsRejection(t *testing.T) {
 	})
 }
 
-func TestReservation_StopsCommitInFlight(t *testing.T) {
+func TestIntent_StopsCommitInFlight(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.BeforeNextCommit(func() {
-			f.Write(executor.PutOp(rounds.ReservationKey("hot", "0"), "", rounds.ReservationTTL.Milliseconds()))
+			f.Write(executor.PutOp(rounds.IntentKey("hot", "0"), "", rounds.IntentTTL.Milliseconds()))
 		})
 		start := time.Now()
 		require.Equal(f.T, "1", f.Connect().Do(redistest.IncrementScript("hot")))
-		require.GreaterOrEqual(f.T, time.Since(start), rounds.ReservationTTL)
+		require.GreaterOrEqual(f.T, time.Since(start), rounds.IntentTTL)
 	})
 }
 
-// A younger batch commits with the one that has reserved its key, or a hot key would get one commit for each batch.
-func TestReservation_IsSharedWithinRound(t *testing.T) {
+// A younger batch commits with the one that has an intent on its key, or a hot key would get one commit for each batch.
+func TestIntent_IsSharedWithinRound(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		var younger <-chan string
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
-			if t.Writes() && reservations(f) == 0 {
+			if t.Writes() && intents(f) == 0 {
 				f.Write(executor.PutOp("hot", "0", 0))
-				if f.Commits.Load() == 1 { // This commit will reserve the key.
+				if f.Commits.Load() == 1 { // This commit will place the intent.
 					younger = f.Connect().DoAsync(redistest.IncrementScript("hot"))
 					synctest.Wait()
 				}
@@ -294,7 +294,7 @@ func TestReservation_IsSharedWithinRound(t *testing.T) {
 }
 
 // Simple commands keep changing some of the transaction's keys, and never the same ones.
-func TestReservation_LetsWideTransactionCommit(t *testing.T) {
+func TestIntent_LetsWideTransactionCommit(t *testing.T) {
 	const keys = 500
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.SetLatency(time.Millisecond)
@@ -311,12 +311,12 @@ func TestReservation_LetsWideTransactionCommit(t *testing.T) {
 			require.Less(f.T, time.Since(start), 100*time.Millisecond)
 		}
 		require.NotContains(f.T, <-wide, "-")
-		require.Zero(f.T, reservations(f))
+		require.Zero(f.T, intents(f))
 	})
 }
 
-// The map is too full for a reservation, but the script does not grow it.
-func TestReservation_DoesNotFailProgramOnFullMap(t *testing.T) {
+// The map is too full for an intent, but the script does not grow it.
+func TestIntent_DoesNotFailProgramOnFullMap(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if t.Writes() && len(t.Else) > 0 {
@@ -412,9 +412,9 @@ func TestCommitter_LetsOthersPassBulkTransactions(t *testing.T) {
 	})
 }
 
-// reservations returns the number of reservations in the map default.
-func reservations(f *redistest.Fixture) int {
-	res, err := f.Map.Txn(f.T.Context(), &kv.Txn{Then: []kv.Op{rounds.ListReservationsOp()}})
+// intents returns the number of intents in the map default.
+func intents(f *redistest.Fixture) int {
+	res, err := f.Map.Txn(f.T.Context(), &kv.Txn{Then: []kv.Op{rounds.ListIntentsOp()}})
 	require.NoError(f.T, err)
 	return res.Op(0).Count
 }
@@ -422,7 +422,7 @@ func reservations(f *redistest.Fixture) int {
 // A program has one conflict before an outage, and one after it.
 func TestOutage_DoesNotCountAsContention(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
-		var commits atomic.Int64 // Renewals of the reservation arrive during the outage.
+		var commits atomic.Int64 // Renewals of the intent arrive during the outage.
 		f.Intercept(func(_ context.Context, t *kv.Txn) error {
 			if !t.Writes() {
 				return nil

@@ -135,9 +135,9 @@ func (r *Runner) ExecuteAside(ctx context.Context, id kv.MapID, client Client, p
 	for i := range programs {
 		all[i] = &batch{ctx: ctx, client: client, programs: programs[i : i+1], done: make(chan struct{})}
 
-		// The first conflict is often with another proxy that does the same, which leaves nothing to do. A reservation
+		// The first conflict is often with another proxy that does the same, which leaves nothing to do. An intent
 		// and its release would then triple the commits.
-		all[i].retry.DeferReservations()
+		all[i].retry.DeferIntents()
 	}
 
 	for batches := slices.Clone(all); len(batches) > 0 && ctx.Err() == nil; {

@@ -112,17 +112,17 @@ func complete(partial *executor.Stored, full executor.Stored) {
 	}
 }
 
-// load performs the first read. If withReservations is true, it returns the map's reservations at the same revision.
-func (s *snapshot) load(reads []keyRead, withReservations, withPeers bool) (reservations, error) {
+// load performs the first read. If withIntents is true, it returns the map's intents at the same revision.
+func (s *snapshot) load(reads []keyRead, withIntents, withPeers bool) (intents, error) {
 	if s.isPinned {
 		if err := s.deleteDueKeys(); err != nil {
-			return reservations{}, err
+			return intents{}, err
 		}
 	}
 
 	var internal []kv.Op
-	if withReservations || withPeers {
-		internal = append(internal, listReservationsOp())
+	if withIntents || withPeers {
+		internal = append(internal, listIntentsOp())
 	}
 	if withPeers {
 		internal = append(internal, presence.ListHeaders())
@@ -130,11 +130,11 @@ func (s *snapshot) load(reads []keyRead, withReservations, withPeers bool) (rese
 
 	reads = distinctReads(reads)
 	if len(reads) > MaxRequestKeys {
-		return reservations{}, errSnapshotTooLarge
+		return intents{}, errSnapshotTooLarge
 	}
 	res, err := s.read(reads, internal...)
 	if err != nil {
-		return reservations{}, err
+		return intents{}, err
 	}
 
 	s.Revision = res.Revision
@@ -148,25 +148,25 @@ func (s *snapshot) load(reads []keyRead, withReservations, withPeers bool) (rese
 	}
 
 	s.peerHeaders = res.Op(len(reads) + 1).Entries
-	return newReservations(res.Revision, res.Op(len(reads)).Entries), nil
+	return newIntents(res.Revision, res.Op(len(reads)).Entries), nil
 }
 
 // loadInParts is like [snapshot.load] for reads that exceed a request or its response. It pins the snapshot.
-func (s *snapshot) loadInParts(reads []keyRead, withPeers bool) (reservations, error) {
+func (s *snapshot) loadInParts(reads []keyRead, withPeers bool) (intents, error) {
 	s.isPinned = true
 	s.allowsReadLease = false
 
 	reads = distinctReads(reads)
 	if len(reads) > s.runner.maxItems() {
-		return reservations{}, errTooManyItems
+		return intents{}, errTooManyItems
 	}
 	if err := s.turn.take(s.ctx); err != nil {
-		return reservations{}, err
+		return intents{}, err
 	}
 
 	listed, err := s.load(nil, true, withPeers)
 	if err != nil {
-		return reservations{}, err
+		return intents{}, err
 	}
 
 	// However few the keys are, they must not all come from the history. That has no deadlines, so a watched key with a TTL
@@ -174,7 +174,7 @@ func (s *snapshot) loadInParts(reads []keyRead, withPeers bool) (reservations, e
 	s.Items = make(map[string]*executor.Item, len(reads))
 	bytes, err := s.loadPinnedInParts(reads)
 	if bytes > s.env.Limits.Program {
-		return reservations{}, errSnapshotTooLarge
+		return intents{}, errSnapshotTooLarge
 	}
 
 	// The parts can take seconds. Commands add a TTL to the program's time, so they would find the expiry that much later.

@@ -45,7 +45,7 @@ func (s *stagedPages) addChanges(t *kv.Txn, changes []*executor.Change) error {
 		t.If = append(t.If, kv.Exists(scope.GuardKey()))
 		t.Then = append(t.Then, executor.OpsFor(kv.OpDelete, []string{scope.GuardKey(), scope.OwnerKey()})...)
 		if isGuarded, err := s.stage(scope, staged, validation); !isGuarded {
-			t.Then = executor.OpsFor(kv.OpDelete, []string{scope.GuardKey()}) // It cannot commit, but still reserves its keys.
+			t.Then = executor.OpsFor(kv.OpDelete, []string{scope.GuardKey()}) // It cannot commit, but still places its intents.
 			return err
 		}
 	}

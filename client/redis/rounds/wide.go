@@ -284,7 +284,7 @@ func (r *round) needsOnlyNoPuts(c kv.Cond) bool {
 	return c.Target == kv.TargetMod && c.Operator == kv.Less
 }
 
-// areNeighbors reports whether no internal keys, such as pages and reservations, can lie between two ascending keys.
+// areNeighbors reports whether no internal keys, such as pages and intents, can lie between two ascending keys.
 func areNeighbors(first, second string) bool {
 	db := executor.DatabaseOf(first)
 	if db == 0 {

@@ -54,7 +54,7 @@ func (c sharedClient) stream(commands ...string) (string, time.Duration) {
 	return strings.Join(replies, "; "), time.Since(start)
 }
 
-func TestChain_DoesNotWaitForEarlierCommands(t *testing.T) {
+func TestSequence_DoesNotWaitForEarlierCommands(t *testing.T) {
 	runShared(t, func(f *redistest.Fixture, c sharedClient) {
 		replies, took := c.stream("SET k 1", "INCR k", "PING", "GET k", "RPUSH q job", "ECHO last")
 		require.Equal(f.T, `OK; 2; PONG; "2"; 1; "last"`, replies)
@@ -70,16 +70,16 @@ func TestChain_DoesNotWaitForEarlierCommands(t *testing.T) {
 	})
 }
 
-func TestChain_KeepsOrderAfterDecline(t *testing.T) {
+func TestSequence_KeepsOrderAfterDecline(t *testing.T) {
 	runShared(t, func(f *redistest.Fixture, c sharedClient) {
 		const declined = `EVAL "redis.call('info') return redis.call('rpush', 'q', 'b')" 0`
 		replies, _ := c.stream("RPUSH q a", declined, "RPUSH q c", "LRANGE q 0 -1", "DBSIZE", "RPUSH q d")
 		require.Equal(f.T, `1; 2; 3; ["a" "b" "c"]; 1; 4`, replies)
-		require.NotZero(f.T, c.proxy.TakeVerdicts()[offer.BrokenChain])
+		require.NotZero(f.T, c.proxy.TakeVerdicts()[offer.BrokenSequence])
 	})
 }
 
-func TestChain_PutsBackPopsOfClientThatHasLeft(t *testing.T) {
+func TestSequence_PutsBackPopsOfClientThatHasLeft(t *testing.T) {
 	runShared(t, func(f *redistest.Fixture, c sharedClient) {
 		other := f.Connect()
 		other.Do("RPUSH q a b c")
@@ -95,7 +95,7 @@ func TestChain_PutsBackPopsOfClientThatHasLeft(t *testing.T) {
 	})
 }
 
-func TestChain_OutlastsOutageOnlyIfClientStays(t *testing.T) {
+func TestSequence_OutlastsOutageOnlyIfClientStays(t *testing.T) {
 	for stays, want := range map[bool]string{true: `["a" "b" "c"]`, false: "[]"} {
 		runShared(t, func(f *redistest.Fixture, c sharedClient) {
 			c.proxy.StartOutage(3 * time.Second)
@@ -115,7 +115,7 @@ func TestChain_OutlastsOutageOnlyIfClientStays(t *testing.T) {
 	}
 }
 
-func TestChain_StopsReadingAtItsBounds(t *testing.T) {
+func TestSequence_StopsReadingAtItsBounds(t *testing.T) {
 	for pause, want := range map[time.Duration]int64{time.Microsecond: 32, 30 * time.Millisecond: 4} {
 		runShared(t, func(f *redistest.Fixture, c sharedClient) {
 			var sent atomic.Int64

@@ -24,7 +24,7 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 			"b.call.NotePoll(b.keyIndex, b.group, b.consumer)", ""),
 		mutant.One("a deleted consumer stays deleted", redisExecutor+"/polls.go",
 			"consumer, exists && ", "consumer, !exists || "),
-		mutant.One("a duplicate update reserves nothing", redisRounds+"/runner.go", "all[i].retry.DeferReservations()", ""))
+		mutant.One("a duplicate update places no intent", redisRounds+"/runner.go", "all[i].retry.DeferIntents()", ""))
 	caughtBy(t, redisRounds, "TestGroups_WakeOldestReaderOfEach",
 		mutant.One("a deletion wakes the readers", redisEngine+"/blocking.go", "w.revision < k.seenAt", "w.revision < k.readyAt"))
 	caughtBy(t, redisRounds, "TestGroups_TolerateDifferentClocks",

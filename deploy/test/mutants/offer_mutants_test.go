@@ -20,17 +20,17 @@ func TestOfferMutants(t *testing.T) {
 			"if t.IsCall() && p.settings.offersDisabled.Load() { return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true}}, nil }\n"+
 				"if err := p.prepareOffers(w); err != nil {"),
 		mutant.One("a call with a record counts as a write", call, "eval.unrevised = true", ""))
-	caughtBy(t, tests, "TestOffers_ChainsEndWithRollback",
-		mutant.One("a rollback ends all chains", writer, "e.evaluator = nil", ""))
+	caughtBy(t, tests, "TestOffers_SequencesEndWithRollback",
+		mutant.One("a rollback ends all sequences", writer, "e.evaluator = nil", ""))
 
 	// A client sees a fault only if both rules are missing, because an offer that expects a successor gets a record.
 	unrecorded := mutant.Edit{File: call, Old: "if isRead() {", New: "if isRead() { if next.Call != nil { next.Call.OnRecord() }"}
-	caughtBy(t, "./pkg/store", "TestCall_", mutant.Mutant{Rule: "a call without a record advances no chain", Edits: []mutant.Edit{unrecorded}})
-	caughtBy(t, tests, "TestOffers_EmptyPopPrecedesChainedPush", mutant.Mutant{Rule: "only records advance a chain", Edits: []mutant.Edit{
-		unrecorded, {File: "appnode/evaluator/run.go", Old: "NeedsRecord: r.continuesChain,", New: ""},
+	caughtBy(t, "./pkg/store", "TestCall_", mutant.Mutant{Rule: "a call without a record advances no sequence", Edits: []mutant.Edit{unrecorded}})
+	caughtBy(t, tests, "TestOffers_EmptyPopPrecedesFollowingPush", mutant.Mutant{Rule: "only records advance a sequence", Edits: []mutant.Edit{
+		unrecorded, {File: "appnode/evaluator/run.go", Old: "NeedsRecord: r.continuesSequence,", New: ""},
 	}})
 
-	caughtBy(t, tests, "TestOffers_ChainsEndWithEpoch", mutant.Mutant{Rule: "a new epoch ends all chains", Edits: []mutant.Edit{
+	caughtBy(t, tests, "TestOffers_SequencesEndWithEpoch", mutant.Mutant{Rule: "a new epoch ends all sequences", Edits: []mutant.Edit{
 		{File: primary, Old: "type primary struct {", New: "type primary struct {\nkept *evaluator.Evaluator"},
 		{
 			File: "appnode/internal/replica/offers.go", Old: "return e.evaluator.Bind(w.offers)",

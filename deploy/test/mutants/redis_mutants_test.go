@@ -115,12 +115,12 @@ func TestRedisWriteLockMutants(t *testing.T) {
 	// The lock stops all other Redis writes.
 	caughtBy(t, redisRounds, "TestWideProgram_DelaysEveryOtherWrite",
 		mutant.One("a commit respects the lock", redisRounds+"/commit.go", "t.If = append(t.If, NotLocked)", ""),
-		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, NotLocked)", "append(t.If, kv.Absent(`unused`))"),
-		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{NotLocked}, ", ""))
+		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, rounds.NotLocked)", "append(t.If, kv.Absent(`unused`))"),
+		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{rounds.NotLocked}, ", ""))
 	caughtBy(t, redisRounds, "TestWriteLock_IsRenewedUntilCommit",
 		mutant.One("the holder renews the lock", redisRounds+"/lock.go", "c.runner.running.Go(l.renew)", ""))
-	caughtBy(t, redisRounds, "TestWriteLock_OverridesReservations",
-		mutant.One("the holder ignores reservations", redisRounds+"/commit.go", "if r.lock == nil {", "if true {"))
+	caughtBy(t, redisRounds, "TestWriteLock_OverridesIntents",
+		mutant.One("the holder ignores intents", redisRounds+"/commit.go", "if r.lock == nil {", "if true {"))
 
 	// A holder that stalls loses only its own work.
 	caughtBy(t, redisRounds, "TestWriteLock_BelongsToSuccessor",
@@ -152,7 +152,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 
 	// A program that needs the lock gets it.
 	caughtBy(t, redisRounds, "TestWriteLock_PenaltyFailsNoOtherProgram",
-		mutant.One("too many contended keys take the lock", redisRounds+"/round.go", "b.hasTooManyToReserve()", "false"),
+		mutant.One("too many contended keys take the lock", redisRounds+"/round.go", "b.hasMaxIntents()", "false"),
 		mutant.One("a program outlasts the penalty of another", redisRetry+"/rules.go",
 			"f.isSetback() && f.WantsLock(f.Width)", "false"))
 	caughtBy(t, redisRounds, "TestWideProgram_EmptiesFullMapWithoutQueue",
@@ -208,11 +208,11 @@ func TestRedisSharedRejectionMutants(t *testing.T) {
 
 func TestRedisContentionMutants(t *testing.T) {
 	caughtBy(t, redisRounds, "TestContention_",
-		mutant.One("the first conflict reserves", redisRounds+"/commit.go", "b.guessContended(r.Items)", ""),
+		mutant.One("the first conflict places an intent", redisRounds+"/commit.go", "b.guessContended(r.Items)", ""),
 		mutant.One("no pause follows a conflict", redisRounds+"/committer.go", ", c.hasCommitted:", ":"),
 		mutant.One("a starving program runs alone", redisRetry+"/rules.go", "f.conflicts >= isolatingConflicts && !f.plan.Alone", "false"),
 		mutant.One("it becomes wide if it has many keys", redisRounds+"/commit.go", "UsesManyKeys: b.usedManyKeys(),", ""),
-		mutant.One("a full map's script takes the lock", redisRetry+"/retry.go", "s.cannotReserve && s.conflicts >= starvedConflicts", "false"),
+		mutant.One("a full map's script takes the lock", redisRetry+"/retry.go", "s.intentsRejected && s.conflicts >= starvedConflicts", "false"),
 		mutant.One("it does not wait for a rejected lock", redisRounds+"/lock.go", "(err):\n\t\tr.countLockAttempt()", "(err):"),
 		mutant.One("only that program fails", redisRetry+"/rules.go", "FailProgram, cause: Contended", "ReturnBatch, cause: Contended"))
 }

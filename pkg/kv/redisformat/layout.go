@@ -17,10 +17,10 @@ const (
 	ReservedPrefix = "understudy-redis/"
 	// PresencePrefix begins the keys in which running proxies record their subscribers and named clients.
 	PresencePrefix = ReservedPrefix + "presence/"
-	// ReservationPrefix begins the keys with which proxies take turns. See [ReservationsOf].
-	ReservationPrefix = ReservedPrefix + "reservation/"
-	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest reservation of the empty key.
-	LockKey = ReservationPrefix + "ef46db3751d8e999/!"
+	// IntentPrefix begins the keys with which proxies take turns. See [IntentsOf].
+	IntentPrefix = ReservedPrefix + "reservation/"
+	// LockKey is the lock on all Redis writes to a map. It has the form of the oldest intent on the empty key.
+	LockKey = IntentPrefix + "ef46db3751d8e999/!"
 	// AssertionPrefix begins keys that never exist. A transaction updates one in order to fail.
 	AssertionPrefix = ReservedPrefix + "assertion/"
 	// NumDatabases is the number of databases.
@@ -184,8 +184,8 @@ var keyPrefixes = func() (prefixes []string) {
 // IsInternal reports whether key is under [ReservedPrefix], and is not a client's key in one of the databases.
 func IsInternal(key string) bool { return SkipInternal(key) != key }
 
-// ReservationsOf returns the prefix of a key's reservations, each of which ends with its priority. Only those with a
+// IntentsOf returns the prefix of a key's intents, each of which ends with its priority. Only those with a
 // deadline count.
-func ReservationsOf(key string) string {
-	return ReservationPrefix + strconv.FormatUint(xxhash.Sum64String(key), 16) + "/"
+func IntentsOf(key string) string {
+	return IntentPrefix + strconv.FormatUint(xxhash.Sum64String(key), 16) + "/"
 }

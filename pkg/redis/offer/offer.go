@@ -43,9 +43,9 @@ type Header struct {
 	Release    string
 	Connection uint64 // random
 	Serial     uint64 // increases with each offer of the connection
-	// IsChained lets the programs run only if all those of the offer with the previous serial have.
-	IsChained bool
-	// ExpectsSuccessor asks for a record even if the programs write nothing, because only that advances a chain.
+	// IsSuccessor lets the programs run only if all those of the offer with the previous serial have.
+	IsSuccessor bool
+	// ExpectsSuccessor asks for a record even if the programs write nothing, because only that advances a sequence.
 	ExpectsSuccessor bool
 	// StaleSubscribers is [presence.Recorder.Stale] of the proxy.
 	StaleSubscribers presence.Buckets
@@ -117,7 +117,7 @@ func (o *Offer) Encode() string {
 	w.text(o.Release)
 	w.number(o.Connection)
 	w.number(o.Serial)
-	w.flag(o.IsChained)
+	w.flag(o.IsSuccessor)
 	w.flag(o.ExpectsSuccessor)
 	w.number(uint64(o.StaleSubscribers))
 	w.texts(o.Scripts)
@@ -189,7 +189,7 @@ func (r *reader) header(release string) (Header, error) {
 		Release:          release,
 		Connection:       r.Uvarint(),
 		Serial:           r.Uvarint(),
-		IsChained:        r.flag(),
+		IsSuccessor:      r.flag(),
 		ExpectsSuccessor: r.flag(),
 		StaleSubscribers: presence.Buckets(r.Uvarint()),
 		Scripts:          r.texts(),

@@ -17,7 +17,7 @@ import (
 const testRelease = "1.2.3"
 
 var sampleOffer = Offer{
-	Release: testRelease, Connection: math.MaxUint64, Serial: 7, IsChained: true, ExpectsSuccessor: true,
+	Release: testRelease, Connection: math.MaxUint64, Serial: 7, IsSuccessor: true, ExpectsSuccessor: true,
 	StaleSubscribers: 5, Scripts: []string{"return 1"},
 	Programs: []Program{
 		{Calls: []Call{{Database: 15, Args: []string{"LPUSH", "k", ""}}}},
@@ -95,10 +95,10 @@ func TestOffer_HasLimits(t *testing.T) {
 }
 
 func TestVerdict_RoundTrips(t *testing.T) {
-	encoded := encodeVerdict(t, Reserved, sampleResults...)
+	encoded := encodeVerdict(t, MetIntent, sampleResults...)
 	verdict, err := DecodeVerdict(encoded, 3)
 	require.NoError(t, err)
-	require.Equal(t, Verdict{Results: sampleResults, Reason: Reserved}, verdict)
+	require.Equal(t, Verdict{Results: sampleResults, Reason: MetIntent}, verdict)
 	require.Equal(t, 1, strings.Count(encoded, "job"), "a popped element is stored once")
 
 	for _, programs := range []int{1, 2} {

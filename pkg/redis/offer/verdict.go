@@ -35,16 +35,16 @@ type Reason byte
 
 // The reasons.
 const (
-	Unavailable   Reason = iota // the primary runs no offers at present, or none of this release
-	Complete                    // all programs have run
-	BrokenChain                 // the previous offer has not run completely
-	RequestFull                 // earlier programs have used up the request's limits
-	Reserved                    // a program in a proxy has reserved a key that it writes, or holds the write lock
-	UnknownScript               // the offer must carry the script's text
-	OverBudget                  // it needs too much work or memory
-	NeedsProxy                  // it needs the proxy's state or a large value, has too large a result, or has failed
-	Rejected                    // the map does not accept the request's writes
-	Panicked                    // the request has met a bug
+	Unavailable    Reason = iota // the primary runs no offers at present, or none of this release
+	Complete                     // all programs have run
+	BrokenSequence               // the previous offer has not run completely
+	RequestFull                  // earlier programs have used up the request's limits
+	MetIntent                    // a program in a proxy has an intent on a key that it writes, or holds the write lock
+	UnknownScript                // the offer must carry the script's text
+	OverBudget                   // it needs too much work or memory
+	NeedsProxy                   // it needs the proxy's state or a large value, has too large a result, or has failed
+	Rejected                     // the map does not accept the request's writes
+	Panicked                     // the request has met a bug
 
 	numReasons
 )
@@ -66,7 +66,7 @@ func (r Reason) String() string {
 
 // IsTemporary reports whether the program should be offered again. Otherwise it is declined, and runs in the proxy.
 func (r Reason) IsTemporary() bool {
-	return r == BrokenChain || r == RequestFull || r == Reserved || r == UnknownScript
+	return r == BrokenSequence || r == RequestFull || r == MetIntent || r == UnknownScript
 }
 
 // VerdictBuilder encodes a verdict while its programs run. The zero value has no results.

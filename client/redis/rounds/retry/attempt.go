@@ -17,7 +17,7 @@ const (
 	CommitRejected                // or of its commit
 	LockRejected                  // or of a wide program's request for the write lock
 	Conflict                      // validation failed
-	Blocked                       // the batch waits for a reservation, the write lock or a later snapshot
+	Blocked                       // the batch waits for an intent, the write lock or a later snapshot
 	StaleSnapshot                 // its snapshot or its lock became unusable during the run; Blocked follows
 	PagesMissing                  // it waits for a read of pages that it shares with other batches
 	HugeCommit                    // it would have shared a very large commit with other programs
@@ -37,14 +37,14 @@ type Attempt struct {
 	UsesManyKeys bool // more than a round should
 
 	// After a rejection:
-	Code                 problem.Code
-	WritesInSteps        bool // the program is a transaction or a script that can write
-	PutsTooLarge         bool // its new values alone exceed a commit
-	WritesLarge          bool // it has written a value that needs overflow pages
-	StoresJob            bool // it stores a job that the client has taken, and would drop after an error
-	ReservationsRejected bool // the commit included the batch's reservations; also for Blocked
-	UsedPatches          bool // the commit may have included patches
-	ReserveUnclaimed     bool // the program may use the nodes' reserve, but the commit did not expect a full map
+	Code             problem.Code
+	WritesInSteps    bool // the program is a transaction or a script that can write
+	PutsTooLarge     bool // its new values alone exceed a commit
+	WritesLarge      bool // it has written a value that needs overflow pages
+	StoresJob        bool // it stores a job that the client has taken, and would drop after an error
+	IntentsRejected  bool // the commit included the batch's intents; also for Blocked
+	UsedPatches      bool // the commit may have included patches
+	ReserveUnclaimed bool // the program may use the nodes' reserve, but the commit did not expect a full map
 
 	LockTimedOut bool // a wide run has used up its time
 }

@@ -3,7 +3,7 @@
 // rules.go, and the engine carries out the [Decision]. See package engine for programs, batches and rounds.
 //
 // If the cluster rejects an attempt, the program first runs alone, and then gets each remedy at most once. If it conflicts
-// with other writers, it escalates from reservations to the write lock. The rules affect only
+// with other writers, it escalates from intents to the write lock. The rules affect only
 // progress, because every commit is validated whatever the [Plan].
 //
 // The package may import only pkg/problem.
@@ -38,14 +38,14 @@ type State struct {
 	rejectsLarge bool // its large values are known not to fit
 	wasPinned    bool // it has become a reader because its validation was too large
 
-	firstSetback  time.Time // of a conflict or a wait; zero if there has been none
-	hadConflict   bool      // the last attempt failed validation
-	conflicts     int       // how often that was because of the batch's own keys
-	isReader      bool      // it belongs in [ReaderLane]
-	cannotReserve bool      // the cluster has rejected its reservations
-	reservesLate  bool      // it reserves nothing until it has had a setback
-	needsLock     bool      // it conflicts on more keys than it can reserve
-	lockAttempts  int
+	firstSetback    time.Time // of a conflict or a wait; zero if there has been none
+	hadConflict     bool      // the last attempt failed validation
+	conflicts       int       // how often that was because of the batch's own keys
+	isReader        bool      // it belongs in [ReaderLane]
+	intentsRejected bool      // the cluster has rejected its intents
+	defersIntents   bool      // it places no intent until it has had a setback
+	needsLock       bool      // it conflicts on more keys than it may have intents
+	lockAttempts    int
 }
 
 // Plan lists how a batch's next attempt differs from its first.
@@ -77,7 +77,7 @@ type Lane int
 const (
 	OrdinaryLane Lane = iota
 	ReaderLane        // it has failed validation without writing, and now reads everything at one revision
-	StarvedLane       // it keeps conflicting despite its reservations, most likely with another protocol
+	StarvedLane       // it keeps conflicting despite its intents, most likely with another protocol
 	WideLane          // it begins with a wide program, which runs alone
 )
 
@@ -99,19 +99,19 @@ func (s *State) Lane(first Width) Lane {
 
 // WantsLock reports whether the batch's round should hold the write lock.
 func (s *State) WantsLock(first Width) bool {
-	isStarving := s.needsLock || (s.cannotReserve && s.conflicts >= starvedConflicts)
+	isStarving := s.needsLock || (s.intentsRejected && s.conflicts >= starvedConflicts)
 	return first == Wide || (isStarving && s.lockAttempts < maxLockAttempts)
 }
 
-// MayReserve reports whether the batch reserves its contended keys if this attempt fails. After a rejection, it does so
-// only once it has had a setback, because ruling out the reservations as the cause takes another commit.
-func (s *State) MayReserve() bool {
-	isDeferred := s.wasRejected || s.reservesLate
-	return !s.cannotReserve && (!isDeferred || !s.firstSetback.IsZero())
+// MayPlaceIntents reports whether the batch places intents if this attempt fails. After a rejection, it does so
+// only once it has had a setback, because ruling out the intents as the cause takes another commit.
+func (s *State) MayPlaceIntents() bool {
+	isDeferred := s.wasRejected || s.defersIntents
+	return !s.intentsRejected && (!isDeferred || !s.firstSetback.IsZero())
 }
 
-// DeferReservations keeps the batch from reserving keys at its first setback.
-func (s *State) DeferReservations() { s.reservesLate = true }
+// DeferIntents keeps the batch from placing intents at its first setback.
+func (s *State) DeferIntents() { s.defersIntents = true }
 
 // MayWaitForPages reports whether the batch may share its read of missing pages with other batches.
 func (s *State) MayWaitForPages() bool { return s.pageWaits < maxPageWaits }
@@ -127,10 +127,10 @@ func (s *State) OnWrite() { s.isReader = false }
 
 // OnSnapshot records whether a new snapshot shows that the batch's own keys have changed. Only then does the last
 // conflict count, because batches that share a key also fail together.
-func (s *State) OnSnapshot(keysChanged, tooManyToReserve bool) {
+func (s *State) OnSnapshot(keysChanged, hasMaxIntents bool) {
 	if s.hadConflict && keysChanged {
 		s.conflicts++
-		s.needsLock = tooManyToReserve && s.conflicts > 1
+		s.needsLock = hasMaxIntents && s.conflicts > 1
 	}
 	s.hadConflict = false
 }
@@ -161,8 +161,8 @@ func (s *State) record(a Attempt) {
 		s.hadConflict = true
 		s.isReader = !a.Wrote && a.ReadLate
 		s.plan.StrictRead = s.plan.StrictRead || !a.Wrote // Writers cannot starve a program that needs no validation.
-	case a.Outcome == Blocked && a.ReservationsRejected:
-		s.cannotReserve = true
+	case a.Outcome == Blocked && a.IntentsRejected:
+		s.intentsRejected = true
 	case a.Outcome == CommitRejected:
 		s.wasRejected = true
 		s.foundMapFull = a.isMapFull()

@@ -42,7 +42,7 @@ func allModels() (all []model) {
 		for bits := range 1 << 9 {
 			plan := Plan{bits&1 != 0, bits&2 != 0, bits&4 != 0, bits&256 != 0}
 			state := State{
-				plan: plan, triedReserve: bits&8 != 0, cannotReserve: bits&16 != 0, hasSwept: bits&32 != 0, rejectsLarge: bits&64 != 0,
+				plan: plan, triedReserve: bits&8 != 0, intentsRejected: bits&16 != 0, hasSwept: bits&32 != 0, rejectsLarge: bits&64 != 0,
 				wasPinned: bits&128 != 0,
 			}
 			all = append(all, model{state, width})
@@ -63,7 +63,7 @@ func (m *model) rejections() (all []Attempt) {
 			for bits := range 1 << 6 {
 				all = append(all, Attempt{
 					Outcome: outcome, Code: code, WritesLarge: bits&8 != 0,
-					UsesManyKeys: bits&1 != 0, ReservationsRejected: bits&2 != 0, ReserveUnclaimed: bits&4 != 0,
+					UsesManyKeys: bits&1 != 0, IntentsRejected: bits&2 != 0, ReserveUnclaimed: bits&4 != 0,
 					ReadLate: bits&16 != 0, UsedPatches: bits&32 != 0, WritesInSteps: true,
 				})
 			}
@@ -77,7 +77,7 @@ var interruptions = []Attempt{
 	{Outcome: Withdrawn},
 	{Outcome: HugeCommit},
 	{Outcome: Blocked},
-	{Outcome: Blocked, ReservationsRejected: true},
+	{Outcome: Blocked, IntentsRejected: true},
 	{Outcome: Conflict},
 	{Outcome: Conflict, ReadLate: true},
 	{Outcome: Conflict, Wrote: true},
@@ -169,7 +169,7 @@ func TestContention_Escalates(t *testing.T) {
 	}
 
 	for i := range maxConflicts {
-		require.True(t, m.MayReserve())
+		require.True(t, m.MayPlaceIntents())
 		require.Equal(t, i >= 2, m.WantsLock(Ordinary))
 		require.Equal(t, i >= starvedConflicts, m.Lane(Ordinary) == StarvedLane)
 		require.Equal(t, Retry, conflict(start))
@@ -227,11 +227,11 @@ func TestDecide_DoesNotAllocate(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(100, func() { s.Decide(Attempt{Outcome: Conflict, Now: start}) }))
 }
 
-func TestRejections_PostponeReservationsUntilSetback(t *testing.T) {
+func TestRejections_PostponeIntentsUntilSetback(t *testing.T) {
 	var s State
-	s.Decide(Attempt{Outcome: CommitRejected, Code: problem.OutOfMemory, ReservationsRejected: true})
-	require.False(t, s.MayReserve())
+	s.Decide(Attempt{Outcome: CommitRejected, Code: problem.OutOfMemory, IntentsRejected: true})
+	require.False(t, s.MayPlaceIntents())
 
 	s.Decide(Attempt{Outcome: Conflict, Wrote: true, Now: start})
-	require.True(t, s.MayReserve())
+	require.True(t, s.MayPlaceIntents())
 }

@@ -78,10 +78,10 @@ var rules = []rule{
 		verdict: Widen,
 	},
 	{
-		// The program may fit a full map although its reservations do not.
-		name:   "stop reserving",
-		when:   func(f facts) bool { return f.Outcome == CommitRejected && f.ReservationsRejected && !f.cannotReserve },
-		remedy: func(s *State) { s.cannotReserve = true },
+		// The program may fit a full map although its intents do not.
+		name:   "stop placing intents",
+		when:   func(f facts) bool { return f.Outcome == CommitRejected && f.IntentsRejected && !f.intentsRejected },
+		remedy: func(s *State) { s.intentsRejected = true },
 	},
 	{
 		// A worker must be able to drain a full map. The rejection has told the engine that it is full.

@@ -120,8 +120,8 @@ func startOfferProxy(c *framework.Cluster, node, loginFile string) *offerProxy {
 	return p
 }
 
-// chainingClient returns a client that has sent a command while it waited, so that its offers are chained for the next second.
-func (p *offerProxy) chainingClient() framework.RedisClient {
+// sequencingClient returns a client that has sent a command while it waited, so that its offers form a sequence for the next second.
+func (p *offerProxy) sequencingClient() framework.RedisClient {
 	client := p.Redis()
 	stream(client, "INCR warm-up", "INCR warm-up")
 	client.Read()

@@ -84,7 +84,7 @@ func (l *streamLoad) send(ctx context.Context, client framework.RedisClient, nam
 	model := &streamModel{}
 	for serial := 0; ; serial++ {
 		pause := time.Duration(1+rng.IntN(3)) * streamTick
-		if rng.IntN(12) == 0 { // The next offer begins a chain.
+		if rng.IntN(12) == 0 { // The next offer begins a sequence.
 			pause += 2 * offerRoundTrip
 		}
 		if wake.Sleep(ctx, pause) != nil || wake.Sleep(ctx, time.Until(*l.resume.Load())) != nil {

@@ -78,9 +78,9 @@ func (s offerSimulation) run(seed uint64) {
 
 	s.T.Logf("%d commands; between faults, %d commands and %d complete offers", s.load.answered.Load(), answered, ran)
 
-	// Without chains, each offer would collect the commands of a round trip, which are about five.
-	require.Greater(s.T, ran, answered/3, "too few commands have run in chained offers")
-	for _, reason := range []offer.Reason{offer.BrokenChain, offer.NeedsProxy, offer.Unavailable} {
+	// Without sequences, each offer would collect the commands of a round trip, which are about five.
+	require.Greater(s.T, ran, answered/3, "too few commands have run in sequences of offers")
+	for _, reason := range []offer.Reason{offer.BrokenSequence, offer.NeedsProxy, offer.Unavailable} {
 		require.Positive(s.T, s.verdicts(reason), reason)
 	}
 }
@@ -198,10 +198,10 @@ func (s offerSimulation) crashPrimary() {
 }
 
 // A pop finds a list empty, and its response is lost. Although it wrote nothing, its retry must not see the push behind it.
-func TestOffers_EmptyPopPrecedesChainedPush(t *testing.T) {
+func TestOffers_EmptyPopPrecedesFollowingPush(t *testing.T) {
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
-		client := c.proxies[0].chainingClient()
+		client := c.proxies[0].sequencingClient()
 		c.proxies[0].loseResponses(func() {
 			stream(client, "LPOP jobs", "RPUSH jobs job")
 			time.Sleep(2 * offerRoundTrip)
@@ -218,7 +218,7 @@ func TestOffers_PutBackPopsOfClientThatLeft(t *testing.T) {
 		observer := c.proxies[1].Redis()
 		for delay := time.Duration(0); delay < 2*offerRoundTrip; delay += streamTick / 2 {
 			require.Equal(t, "4", observer.DoLine("DEL jobs; RPUSH jobs a b c d"))
-			client := c.proxies[0].chainingClient()
+			client := c.proxies[0].sequencingClient()
 			stream(client, "LPOP jobs", "LPOP jobs", "LPOP jobs")
 			time.Sleep(delay)
 			require.NoError(t, client.Conn.Close())
@@ -237,7 +237,7 @@ func TestOffers_PutBackPopsOfClientThatLeft(t *testing.T) {
 func TestOffers_AreAnsweredBeforeShutdown(t *testing.T) {
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
-		client := c.proxies[0].chainingClient()
+		client := c.proxies[0].sequencingClient()
 		var sender sync.WaitGroup
 		defer sender.Wait()
 		sender.Go(func() { stream(client, slices.Repeat([]string{"INCR n"}, int(300*time.Millisecond/streamTick))...) })
@@ -270,8 +270,8 @@ func TestOffers_DelayedAttemptHasNoEffect(t *testing.T) {
 	})
 }
 
-// startChain runs two offers without a proxy. It returns a function that sends the next one of their chain.
-func startChain(c offerCluster) (next func() (offer.Reason, error)) {
+// startSequence runs two offers without a proxy. It returns a function that sends the next one of their sequence.
+func startSequence(c offerCluster) (next func() (offer.Reason, error)) {
 	cluster := clusterclient.Open(clusterclient.Options{Addresses: c.Addresses(), Login: c.proxies[0].login})
 	c.T.Cleanup(func() { cluster.Close() })
 
@@ -279,7 +279,7 @@ func startChain(c offerCluster) (next func() (offer.Reason, error)) {
 	next = func() (offer.Reason, error) {
 		serial++
 		o := offer.Offer{
-			Release: version.Build(), Connection: 1, Serial: serial, IsChained: serial > 1,
+			Release: version.Build(), Connection: 1, Serial: serial, IsSuccessor: serial > 1,
 			Programs: []offer.Program{{Calls: []offer.Call{{Args: []string{"INCR", "n"}}}}},
 		}
 		txn := &kv.Txn{Map: protocol.DefaultMap, Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}
@@ -306,31 +306,31 @@ func requireVerdict(t *testing.T, want offer.Reason, send func() (offer.Reason, 
 }
 
 // A full disk rejects an offer that has been evaluated. Its successor is delayed until there is free space, but must not run.
-func TestOffers_ChainsEndWithRollback(t *testing.T) {
+func TestOffers_SequencesEndWithRollback(t *testing.T) {
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		c.Admin.PauseFailover(true)
 		time.Sleep(time.Second) // The proxies' first writes must not meet the fault.
-		next := startChain(c)
+		next := startSequence(c)
 
 		c.rejectNextBatch()
 		_, err := next()
 		require.Equal(t, problem.DiskFull, problem.CodeOf(err))
 
 		time.Sleep(3 * time.Second)
-		requireVerdict(t, offer.BrokenChain, next)
+		requireVerdict(t, offer.BrokenSequence, next)
 	})
 }
 
-// A node that becomes the primary again cannot know which of its last records have survived, so it continues no chain.
-func TestOffers_ChainsEndWithEpoch(t *testing.T) {
+// A node that becomes the primary again cannot know which of its last records have survived, so it continues no sequence.
+func TestOffers_SequencesEndWithEpoch(t *testing.T) {
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
-		next := startChain(c)
+		next := startSequence(c)
 		for range 2 {
 			c.Admin.Switchover()
 			c.WaitInSync(c.Nodes.Names()...)
 		}
-		requireVerdict(t, offer.BrokenChain, next)
+		requireVerdict(t, offer.BrokenSequence, next)
 	})
 }

@@ -85,7 +85,7 @@ func (l *redisLoad) stop() {
 	}
 }
 
-// Four proxies run scripts and simple increments on one key. Without reservations, the distant one would starve.
+// Four proxies run scripts and simple increments on one key. Without intents, the distant one would starve.
 func TestRedis_SharesHotKeyAmongProxies(t *testing.T) {
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
@@ -109,32 +109,32 @@ func TestRedis_SharesHotKeyAmongProxies(t *testing.T) {
 	})
 }
 
-func TestRedis_OutlivesProxyWithReservation(t *testing.T) {
+func TestRedis_OutlivesProxyWithIntent(t *testing.T) {
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Network.SetLANLatency()
 		time.Sleep(framework.LevelPropagationTime)
-		c.Admin.MustSend(http.MethodPatch, wire.PathConfig, `{"offers_disabled":true}`) // Only a proxy reserves keys.
+		c.Admin.MustSend(http.MethodPatch, wire.PathConfig, `{"offers_disabled":true}`) // Only a proxy places intents.
 		proxies := c.Clients.StartProxies(nearProxy, farProxy)
 		survivors, doomed := newRedisLoad(t), newRedisLoad(t)
 		survivors.add(proxies[0].Redis(), []string{"INCR", "hot"})
 		doomed.add(proxies[1].Redis(), limiterCommand("hot"))
 
-		// Only the distant proxy has conflicts, so the first reservation is its own.
-		isReserved := func() bool {
+		// Only the distant proxy has conflicts, so the first intent is its own.
+		hasIntent := func() bool {
 			return strings.Contains(
 				string(c.HTTP.Send(http.MethodGet, framework.MonitorAt(framework.MonitorName)+"/v1/state", "").Body),
-				"understudy-redis/reservation/",
+				"understudy-redis/intent/",
 			)
 		}
-		for start := time.Now(); !isReserved(); {
+		for start := time.Now(); !hasIntent(); {
 			require.Less(t, time.Since(start), time.Second)
 		}
 		c.Net.PowerOff(proxies[1].Host)
 
 		time.Sleep(400 * time.Millisecond)
 		survivors.stop()
-		require.Greater(t, survivors.longest, 200*time.Millisecond, "the proxy held no reservation")
+		require.Greater(t, survivors.longest, 200*time.Millisecond, "the proxy held no intent")
 		require.Less(t, survivors.longest, 300*time.Millisecond)
 	})
 }
@@ -241,8 +241,8 @@ func TestRedis_RegainsRateOnHotKey(t *testing.T) {
 			}
 			time.Sleep(15 * time.Second)
 		},
-		"dead proxy's reservation": func(c *framework.Cluster) {
-			c.Admin.MustSend(http.MethodPut, "/v1/kv/understudy-redis/reservation/ef46db3751d8e999/0?ttl=3s", "x")
+		"dead proxy's intent": func(c *framework.Cluster) {
+			c.Admin.MustSend(http.MethodPut, "/v1/kv/understudy-redis/intent/ef46db3751d8e999/0?ttl=3s", "x")
 			time.Sleep(3 * time.Second)
 		},
 		"failover": func(c *framework.Cluster) {

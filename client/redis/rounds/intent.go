@@ -18,28 +18,28 @@ import (
 // Retrying after a conflict is unfair, with or without backoff: a proxy that is 2 ms farther from the primary almost never
 // wins a hot key. Batches therefore take turns, by age, as in the wait-die and wound-wait schemes of databases.
 //
-// Each batch has a [priority]. At its first setback, it reserves the likely causes, by storing its priority under
-// a key with a short TTL. No Redis write to a key commits while an older batch has reserved it. The oldest batch thus never
-// waits, so there is no deadlock, and a batch keeps its place if it must reserve again. Its commit releases the
-// reservations. If its proxy dies, they expire.
+// Each batch has a [priority]. At its first setback, it places an intent on each likely cause, by storing its priority under
+// a key with a short TTL. No Redis write to a key commits while an older batch has an intent on it. The oldest batch thus
+// never waits, so there is no deadlock, and a batch keeps its place if it needs further intents. Its commit releases the
+// intents. If its proxy dies, they expire.
 //
-// A batch with very many contended keys would never have reserved them all, so its round takes the write lock instead.
+// A batch with very many contended keys would never have intents on them all, so its round takes the write lock instead.
 //
-// Safety does not depend on any of this. Other protocols ignore reservations.
+// Safety does not depend on any of this. Other protocols ignore intents.
 const (
-	reservationTTL = 250 * time.Millisecond
-	// maxReservationTTL is for slow disks, and for the slowest programs.
-	maxReservationTTL = 3 * time.Second
-	// renewalInterval is how often a long round renews its reservations.
+	intentTTL = 250 * time.Millisecond
+	// maxIntentTTL is for slow disks, and for the slowest programs.
+	maxIntentTTL = 3 * time.Second
+	// renewalInterval is how often a long round renews its intents.
 	renewalInterval = 500 * time.Millisecond
-	// maxBatchClaims limits the keys that one batch reserves, and maxListedReservations those that a round knows of. Any
+	// maxBatchIntents limits the intents of one batch, and maxListedIntents those that a round knows of. Any
 	// others show only as conflicts.
-	maxBatchClaims        = 16
-	maxListedReservations = 1024
-	// maxGuessedClaims limits the keys that a batch reserves before it knows which are contended.
-	maxGuessedClaims = 4
+	maxBatchIntents  = 16
+	maxListedIntents = 1024
+	// maxGuessedIntents limits the intents that a batch places before it knows which keys are contended.
+	maxGuessedIntents = 4
 
-	// wholeMap takes the place of the key in a reservation of all keys. No real key is empty.
+	// wholeMap takes the place of the key in an intent on all keys. No real key is empty.
 	wholeMap = ""
 )
 
@@ -47,26 +47,26 @@ const (
 // suffix. That of an older batch sorts first, and wins.
 type priority string
 
-// lowestPriority sorts after all others. Simple commands use it, and so yield to every reservation.
+// lowestPriority sorts after all others. Simple commands use it, and so yield to every intent.
 const lowestPriority = priority("~")
 
-func reservationKey(key string, p priority) string {
-	return redisformat.ReservationsOf(key) + string(p)
+func intentKey(key string, p priority) string {
+	return redisformat.IntentsOf(key) + string(p)
 }
 
-// notReserved returns the condition that no batch ahead of p has reserved key. It compares the deadline so that a key
+// noIntent returns the condition that no batch ahead of p has an intent on key. It compares the deadline so that a key
 // without one, which would never go away, does not count.
-func notReserved(key string, p priority) kv.Cond {
-	end := reservationKey(key, p)
+func noIntent(key string, p priority) kv.Cond {
+	end := intentKey(key, p)
 	return kv.Cond{Key: end[:len(end)-len(p)], End: end, Target: kv.TargetDeadline, Numbers: []uint64{0}}
 }
 
-// Unreserved returns the condition under which a write outside the rounds may change key. It also needs [NotLocked].
-func Unreserved(key string) kv.Cond { return notReserved(key, lowestPriority) }
+// NoIntentOn returns the condition under which a write outside the rounds may change key. It also needs [NotLocked].
+func NoIntentOn(key string) kv.Cond { return noIntent(key, lowestPriority) }
 
-func listReservationsOp() kv.Op {
-	const prefix = redisformat.ReservationPrefix
-	return kv.Op{Kind: kv.OpRange, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxListedReservations}
+func listIntentsOp() kv.Op {
+	const prefix = redisformat.IntentPrefix
+	return kv.Op{Kind: kv.OpRange, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxListedIntents}
 }
 
 // contention holds what a batch has learned about its keys from the rounds in which it did not finish.
@@ -111,25 +111,26 @@ func (c *contention) noteChanges(items map[string]*executor.Item) (changed bool)
 	return changed
 }
 
-// hasTooManyToReserve reports whether the batch writes, and has reached its limit of reservations.
-func (c *contention) hasTooManyToReserve() bool {
-	return len(c.contended) == maxBatchClaims && len(c.writeSet) > 0
+// hasMaxIntents reports whether the batch writes, and has reached its limit of intents.
+func (c *contention) hasMaxIntents() bool {
+	return len(c.contended) == maxBatchIntents && len(c.writeSet) > 0
 }
 
-// noteContended adds key to those that the batch reserves, unless there are too many.
+// noteContended adds key to those that get an intent, unless there are too many.
 func (c *contention) noteContended(key string) {
-	if len(c.contended) < maxBatchClaims && !slices.Contains(c.contended, key) {
+	if len(c.contended) < maxBatchIntents && !slices.Contains(c.contended, key) {
 		c.contended = append(c.contended, key)
 	}
 }
 
-// guessContended chooses the keys that a first conflict reserves, because the commit cannot tell which one has changed.
+// guessContended chooses the keys that get an intent at a first conflict, because the commit cannot tell which one has
+// changed.
 //
 // It omits keys that cannot conflict, and those that the batch deletes: a worker that has lost the last job writes nothing
 // in its next attempt, and would need a commit only to release the queue.
 func (b *batch) guessContended(items map[string]*executor.Item) {
 	for _, key := range b.writeSet {
-		if len(b.contended) >= maxGuessedClaims {
+		if len(b.contended) >= maxGuessedIntents {
 			break
 		}
 		if it := items[key]; it.Exists && !it.IsBlind() && !strings.HasPrefix(key, redisformat.MessagePrefix) {
@@ -154,25 +155,25 @@ func (c *contention) guessContendedReads(items map[string]*executor.Item) {
 
 	modified := func(key string) kv.Revision { return c.readSet[key].Version.Revision }
 	slices.SortFunc(keys, func(a, b string) int { return cmp.Compare(modified(b), modified(a)) })
-	for _, key := range keys[:min(len(keys), maxGuessedClaims)] {
+	for _, key := range keys[:min(len(keys), maxGuessedIntents)] {
 		c.noteContended(key)
 	}
 }
 
-// reservations is a round's view of its map's reservations.
-type reservations struct {
+// intents is a round's view of its map's intents.
+type intents struct {
 	listed      []string      // their keys, sorted
 	newPriority priority      // for the batches that are tried for the first time
-	ttl         time.Duration // of the reservations that the round makes
+	ttl         time.Duration // of the intents that the round makes
 
-	claimed  map[string]bool // the keys that the round's transaction need not reserve again
-	released map[string]bool // the reservations that it deletes
+	placed   map[string]bool // the keys on which the round's transaction needs no further intent
+	released map[string]bool // the intents that it deletes
 }
 
-func newReservations(revision kv.Revision, entries []*kv.Entry) reservations {
-	r := reservations{
+func newIntents(revision kv.Revision, entries []*kv.Entry) intents {
+	r := intents{
 		newPriority: priority(fmt.Sprintf("%016x%.8s", uint64(revision), rand.Text())),
-		claimed:     map[string]bool{},
+		placed:      map[string]bool{},
 		released:    map[string]bool{},
 	}
 	for _, e := range entries {
@@ -183,38 +184,38 @@ func newReservations(revision kv.Revision, entries []*kv.Entry) reservations {
 	return r
 }
 
-// setTTL makes new reservations outlast this commit and the next round, and perhaps those of the proxies ahead of them.
-func (r *reservations) setTTL(roundTime time.Duration) { r.ttl = reservationTTLFor(roundTime) }
+// setTTL makes new intents outlast this commit and the next round, and perhaps those of the proxies ahead of them.
+func (r *intents) setTTL(roundTime time.Duration) { r.ttl = intentTTLFor(roundTime) }
 
-func reservationTTLFor(roundTime time.Duration) time.Duration {
-	return min(max(reservationTTL, 4*roundTime), maxReservationTTL)
+func intentTTLFor(roundTime time.Duration) time.Duration {
+	return min(max(intentTTL, 4*roundTime), maxIntentTTL)
 }
 
-func (r *reservations) assignPriority(b *batch) {
+func (r *intents) assignPriority(b *batch) {
 	if b.priority == "" {
 		b.priority = r.newPriority
 	}
 }
 
-// isReserved reports whether a batch ahead of p has reserved key.
-func (r *reservations) isReserved(key string, p priority) bool {
+// hasIntent reports whether a batch ahead of p has an intent on key.
+func (r *intents) hasIntent(key string, p priority) bool {
 	if len(r.listed) == 0 {
 		return false
 	}
-	older := notReserved(key, p)
+	older := noIntent(key, p)
 	i, _ := slices.BinarySearch(r.listed, older.Key)
 	return i < len(r.listed) && r.listed[i] < older.End
 }
 
 // isLocked reports whether [NotLocked] would fail.
-func (r *reservations) isLocked() bool { return r.isReserved(wholeMap, lowestPriority) }
+func (r *intents) isLocked() bool { return r.hasIntent(wholeMap, lowestPriority) }
 
-func (r *reservations) isListed(reservation string) bool {
-	_, found := slices.BinarySearch(r.listed, reservation)
+func (r *intents) isListed(intent string) bool {
+	_, found := slices.BinarySearch(r.listed, intent)
 	return found
 }
 
-// mustWait reports whether b has written a key that is reserved for an older batch. If an older batch of the round has
+// mustWait reports whether b has written a key on which an older batch has an intent. If an older batch of the round has
 // written that key too, b shares its turn.
 func (r *round) mustWait(b *batch) (wait bool) {
 	if r.lock != nil {
@@ -226,43 +227,43 @@ func (r *round) mustWait(b *batch) (wait bool) {
 		if oldest, isWritten := r.priorities[key]; isWritten {
 			p = min(p, oldest)
 		}
-		if r.reservations.isReserved(key, p) {
+		if r.intents.hasIntent(key, p) {
 			b.noteContended(key)
 			wait = true
 		}
 	}
-	return wait || (len(b.writeSet) > 0 && r.reservations.isLocked())
+	return wait || (len(b.writeSet) > 0 && r.intents.isLocked())
 }
 
-// appendClaims appends the operations that reserve b's contended keys. One reservation serves all batches of the round,
+// appendPuts appends the operations that place intents on b's contended keys. One intent serves all batches of the round,
 // because they share the turn.
-func (r *reservations) appendClaims(ops []kv.Op, b *batch) []kv.Op {
-	if !b.retry.MayReserve() {
+func (r *intents) appendPuts(ops []kv.Op, b *batch) []kv.Op {
+	if !b.retry.MayPlaceIntents() {
 		return ops
 	}
 
 	for _, key := range b.contended {
-		reservation := reservationKey(key, b.priority)
-		if !r.claimed[key] && !r.isListed(reservation) {
-			ops = append(ops, executor.PutOp(reservation, "", r.ttl.Milliseconds()))
+		intent := intentKey(key, b.priority)
+		if !r.placed[key] && !r.isListed(intent) {
+			ops = append(ops, executor.PutOp(intent, "", r.ttl.Milliseconds()))
 		}
-		r.claimed[key] = true
+		r.placed[key] = true
 	}
 	return ops
 }
 
-// renewReservations keeps the reservations of the round's batches alive until it ends. A long command, a read in parts or a
+// renewIntents keeps the intents of the round's batches alive until it ends. A long command, a read in parts or a
 // large commit can take longer than any TTL that others should wait out, and would then have the same conflict forever.
-func (r *round) renewReservations() {
+func (r *round) renewIntents() {
 	var touches []kv.Op
 	for _, b := range r.chosen {
-		if !b.retry.MayReserve() {
+		if !b.retry.MayPlaceIntents() {
 			continue
 		}
 		for _, key := range b.contended {
-			reservation := reservationKey(key, b.priority)
-			touch := executor.TouchOp(reservation, lockTTL.Milliseconds())
-			touches = append(touches, executor.ConditionalOp(kv.Exists(reservation), touch))
+			intent := intentKey(key, b.priority)
+			touch := executor.TouchOp(intent, lockTTL.Milliseconds())
+			touches = append(touches, executor.ConditionalOp(kv.Exists(intent), touch))
 		}
 	}
 	if len(touches) == 0 {
@@ -270,7 +271,7 @@ func (r *round) renewReservations() {
 	}
 
 	// The first renewal must come within the shortest TTL that they can have got.
-	first := min(reservationTTLFor(r.roundTime)/2, renewalInterval)
+	first := min(intentTTLFor(r.roundTime)/2, renewalInterval)
 	r.runner.running.Go(func() {
 		ctx := routing.WithWantedFunc(r.ctx, nil)
 		for pause := first; wake.Sleep(ctx, pause) == nil; pause = renewalInterval {
@@ -279,13 +280,13 @@ func (r *round) renewReservations() {
 	})
 }
 
-// appendReleases appends the operations that delete b's reservations.
-func (r *reservations) appendReleases(ops []kv.Op, b *batch) []kv.Op {
+// appendReleases appends the operations that delete b's intents.
+func (r *intents) appendReleases(ops []kv.Op, b *batch) []kv.Op {
 	for _, key := range b.contended {
-		reservation := reservationKey(key, b.priority)
-		if r.isListed(reservation) && !r.released[reservation] {
-			ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: reservation})
-			r.released[reservation] = true
+		intent := intentKey(key, b.priority)
+		if r.isListed(intent) && !r.released[intent] {
+			ops = append(ops, kv.Op{Kind: kv.OpDelete, Key: intent})
+			r.released[intent] = true
 		}
 	}
 	return ops
