@@ -161,7 +161,7 @@ func TestExploration(t *testing.T) {
 func (s scope) explore(t *testing.T) {
 	for _, root := range s.roots {
 		t.Run(root.name, func(t *testing.T) {
-			limit := testsize.Choose(exploreStates/4, exploreStates)
+			limit := testsize.Choose(t, exploreStates/4, exploreStates)
 			if n, err := strconv.Atoi(os.Getenv(envExplore)); err == nil {
 				limit = n
 			}

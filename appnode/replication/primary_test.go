@@ -646,7 +646,7 @@ func requireSameActions(t *testing.T, seed uint64, duration, slack time.Duration
 func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 	ticks, actionCount := 0, 0
 	const runTime = 13 * time.Second
-	seeds := testsize.Choose(10, 30)
+	seeds := testsize.Choose(t, 10, 30)
 	for seed := range uint64(seeds) {
 		actions, n := requireSameActions(t, seed, runTime, tickSlack, func(p *scriptedPrimary) {
 			for at := time.Second; at < 9*time.Second; at += 2500 * ms {

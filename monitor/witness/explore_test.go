@@ -337,7 +337,7 @@ func explore(t *testing.T, b bounds, visit func(*modelState), extra ...event) in
 }
 
 func TestExploration_NeverLosesCommittedEntry(t *testing.T) {
-	b := testsize.Choose(bounds{2, 2, 1, 0}, bounds{2, 3, 1, 1})
+	b := testsize.Choose(t, bounds{2, 2, 1, 0}, bounds{2, 3, 1, 1})
 	if text := os.Getenv(envBounds); text != "" {
 		_, err := fmt.Sscan(text, &b.terms, &b.entries, &b.lateWrites, &b.deletions)
 		require.NoError(t, err)
@@ -363,7 +363,7 @@ func TestClone_NeverOverwritesOriginal(t *testing.T) {
 		return true
 	}}
 	var wasAcquired bool
-	b := testsize.Choose(bounds{1, 2, 1, 0}, bounds{2, 2, 1, 0})
+	b := testsize.Choose(t, bounds{1, 2, 1, 0}, bounds{2, 2, 1, 0})
 	n := explore(t, b, func(state *modelState) { wasAcquired = wasAcquired || state.object.entry == originalEntry }, originalAcquires)
 	require.True(t, wasAcquired)
 	t.Logf("%+v: %d states", b, n)

@@ -446,7 +446,7 @@ type dedupFixture struct {
 // TestDedup_MatchesReferenceModel compares every result and the cache contents with the model, across long pauses, full
 // caches, clones and restarts from snapshots.
 func TestDedup_MatchesReferenceModel(t *testing.T) {
-	for seed := range testsize.Choose[uint64](3, 6) {
+	for seed := range testsize.Choose[uint64](t, 3, 6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			f := &dedupFixture{
 				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,

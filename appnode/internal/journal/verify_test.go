@@ -31,7 +31,7 @@ func TestVerify_DetectsEveryFlippedBit(t *testing.T) {
 	withPopulatedJournal(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, _ *memdisk.Faulty) {
 		contents := readFiles(t, mem)
 		for _, f := range j.expectedFiles() {
-			for at := 0; at < len(contents[f.name]); at += testsize.Choose(23, 3) {
+			for at := 0; at < len(contents[f.name]); at += testsize.Choose(t, 23, 3) {
 				flip := func(b []byte) []byte { b[at] ^= 1 << (at % 8); return b }
 				require.NoError(t, mem.Corrupt(filepath.Join(testDir, f.name), flip))
 				// Recovery discards stray bytes after the last batch, and the next batch may be written there.

@@ -440,7 +440,7 @@ func exploreLock(t *testing.T, bounds lockBounds, disabledRule lockRule) (trace 
 
 // UNDERSTUDY_LOCK_BOUNDS overrides the bounds, for example "2 2 2 2 1", in the field order of lockBounds.
 func TestLock_NeverHasTwoHolders(t *testing.T) {
-	bounds := testsize.Choose(
+	bounds := testsize.Choose(t,
 		lockBounds{waits: 1, checkpoints: 1, renewals: 1, epochs: 1, faults: 1},
 		lockBounds{waits: 2, checkpoints: 2, renewals: 1, epochs: 2, faults: 1})
 	if text := os.Getenv("UNDERSTUDY_LOCK_BOUNDS"); text != "" {
@@ -456,7 +456,7 @@ func TestLock_NeverHasTwoHolders(t *testing.T) {
 
 // Commits lag as far as an in-sync standby allows.
 func TestLock_HasOneHolderUnderBacklog(t *testing.T) {
-	bounds := testsize.Choose(
+	bounds := testsize.Choose(t,
 		lockBounds{backlogs: 1, checkpoints: 1, renewals: 1, epochs: 1},
 		lockBounds{backlogs: 2, checkpoints: 1, renewals: 1, epochs: 2, faults: 1})
 	trace, states, _ := exploreLock(t, bounds, "")

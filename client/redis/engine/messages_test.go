@@ -34,7 +34,7 @@ func TestLargeMessage_ArrivesInOrderAndLeavesNoKey(t *testing.T) {
 
 	redistest.Run(t, func(f *redistest.Fixture) {
 		publisher, subscriber := f.Connect(), subscribeToNews(f.AddProxy(0))
-		for _, size := range []int{fitsOneKey, fitsOneKey + 1, testsize.Choose(2*redistest.MiB, f.Engine.MaxValue())} {
+		for _, size := range []int{fitsOneKey, fitsOneKey + 1, testsize.Choose(t, 2*redistest.MiB, f.Engine.MaxValue())} {
 			publisher.RunWith(redistest.Blob(size), "PUBLISH news @ => 1\nPUBLISH news next => 1")
 			time.Sleep(time.Millisecond) // Both messages now wait for the subscriber.
 			requireMessage(subscriber, redistest.Blob(size))

@@ -64,9 +64,8 @@ type Proxy struct {
 // Run runs test in virtual time, once in the proxy and once with offers. The full suite mixes the two paths instead.
 func Run(t *testing.T, test func(f *Fixture)) {
 	t.Helper()
-	for _, path := range []Path{InProxy, testsize.Choose(InPrimary, Mixed)} {
-		t.Run(string(path), func(t *testing.T) { RunOn(t, path, test) })
-	}
+	t.Run(string(InProxy), func(t *testing.T) { RunOn(t, InProxy, test) })
+	t.Run("offers", func(t *testing.T) { RunOn(t, testsize.Choose(t, InPrimary, Mixed), test) })
 }
 
 // RunUnmixed is like [Run] for a test that must know the path of each program.

@@ -117,22 +117,22 @@ func meterCommands(m *meter) {
 	}
 
 	datasets := []dataset{
-		{name: "many members", database: 0, members: testsize.Choose(100, 1000), prefix: "m"},
+		{name: "many members", database: 0, members: testsize.Choose(m.tb, 100, 1000), prefix: "m"},
 		{name: "long members", database: 1, members: 20, prefix: strings.Repeat("m", 20_000)},
 		{name: "large members", database: 2, members: 2, prefix: strings.Repeat("m", 2<<20)},
 	}
-	for _, d := range datasets[:testsize.Choose(2, 3)] {
+	for _, d := range datasets[:testsize.Choose(m.tb, 2, 3)] {
 		d.fill(m)
 		for _, words := range cases {
 			_, isTest := m.tb.(*testing.T) // A collection would leave a benchmark with cold caches.
-			m.weighs = isTest && testsize.Full()
+			m.weighs = isTest && testsize.Full(m.tb)
 			w := d.verify(m, words)
 			m.weighs = false
 
 			if _, isError := w.reply.(resp.ErrorReply); d.database == 0 {
 				require.False(m.tb, isError || w.err != nil, "%v: %v %v", words, w.reply, w.err)
 			}
-			if testsize.Full() && d.database == 0 {
+			if testsize.Full(m.tb) && d.database == 0 {
 				d.verifyAwkwardArguments(m, words)
 			}
 		}

@@ -105,12 +105,12 @@ func meterLuaLibrary(m *meter) {
 		w := m.measureScript(luaCase(function, args, "return (%s)"))
 		require.Equal(m.tb, mustFail, w.reply == nil, "%v: %v %v", words, w.reply, w.err)
 
-		if testsize.Full() && !mustFail {
+		if testsize.Full(m.tb) && !mustFail {
 			m.verifyResults(function, args)
 		}
 
 		m.verifyFunction(function, args)
-		for i := range testsize.Choose(0, len(args)) {
+		for i := range testsize.Choose(m.tb, 0, len(args)) {
 			for _, awkward := range awkwardValues {
 				m.verifyFunction(function, slices.Concat(args[:i], []string{awkward}, args[i+1:]))
 			}
@@ -120,7 +120,7 @@ func meterLuaLibrary(m *meter) {
 
 // verifyFunction calls a function until the script's steps are spent, so that building its arguments counts for little.
 func (m *meter) verifyFunction(function string, args []string) {
-	m.engine.Rounds().SetMaxSteps(testsize.Choose[int64](5e5, 1e6))
+	m.engine.Rounds().SetMaxSteps(testsize.Choose[int64](m.tb, 5e5, 1e6))
 	script := luaCase(function, args, "while true do %s end")
 	m.verify(fmt.Sprint(function, args), func() work { return m.measureScript(script) })
 }

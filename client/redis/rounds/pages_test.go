@@ -43,7 +43,7 @@ func beforePageRead(p *redistest.Proxy, fn func()) {
 }
 
 func TestLargeCollections_AreScannedAndSwept(t *testing.T) {
-	length := testsize.Choose(2000, 200_000)
+	length := testsize.Choose(t, 2000, 200_000)
 	const scanStep = `local page = redis.call(ARGV[1], KEYS[1], ARGV[2], 'COUNT', 1000); return {page[1], #page[2]}`
 
 	redistest.Run(t, func(f *redistest.Fixture) {

@@ -138,7 +138,7 @@ func TestWideProgram_AgreesWithOrdinaryRun(t *testing.T) {
 		return results
 	}
 
-	for seed := range testsize.Choose[uint64](2, 20) {
+	for seed := range testsize.Choose[uint64](t, 2, 20) {
 		want := run(seed, "", redistest.Memory)
 		require.Equal(t, want, run(seed, widen, redistest.Memory), "seed %d", seed)
 		require.Equal(t, want, run(seed, widen, 600), "seed %d", seed)

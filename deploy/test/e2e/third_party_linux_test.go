@@ -21,7 +21,7 @@ func requireProgram(t *testing.T, name string) {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil {
 		missing := name + " is not installed (Debian: package " + name + ")"
-		if os.Getenv("CI") != "" && testsize.Full() {
+		if os.Getenv("CI") != "" && testsize.Full(t) {
 			require.Fail(t, missing)
 		}
 		t.Skip(missing)

@@ -117,7 +117,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 
 	// The tutorial spends ten seconds waiting for restarts and switchovers, so the short suite stops after the README.
 	readme := document(t, "README.md")
-	if testsize.Full() {
+	if testsize.Full(t) {
 		requireProgram(t, "curl")
 		readme += document(t, "docs/concepts.md > Getting started")
 		readme += document(t, "pkg/understudy/README.md > A first program")
@@ -130,7 +130,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	_, err := exec.LookPath("redis-cli")
 	usesRedis := err == nil && flags == ""
 	// The optional step takes several seconds. The rest of the tour must work both with and without it.
-	takesOptionalStep := usesRedis && testsize.Choose(false, true)
+	takesOptionalStep := usesRedis && testsize.Choose(t, false, true)
 
 	var first terminalWindow
 	var replacer *strings.Replacer

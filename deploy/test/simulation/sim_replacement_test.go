@@ -66,7 +66,7 @@ func TestSimulation_ReplacementNodeCannotDisplaceLastReplica(t *testing.T) {
 			}
 		},
 	}
-	for seed := range testsize.Choose(3, 12) {
+	for seed := range testsize.Choose(t, 3, 12) {
 		sim := newSimulation(uint64(seed), false, nil)
 		sim.reg, _ = sim.reg.Apply(registry.Command{Init: &registry.Init{Cluster: "c", Settings: protocol.DefaultSettings()}})
 		sim.faultFree, sim.nodes = true, []*node{newNode("a")}

@@ -41,7 +41,7 @@ func (s *simulation) primaryAndStandby() (primary, standby *node) {
 // All machines lose power, and one journal loses its tail. The monitors know only the commits in the registry, so some
 // of the lost records are acknowledged writes that nobody has reported. The nodes return in random order.
 func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
-	for seed := range testsize.Choose[uint64](6, 24) {
+	for seed := range testsize.Choose[uint64](t, 6, 24) {
 		sim := newHealthySimulation(t, seed, []string{"a", "b", "c"}[:2+seed%2]...)
 		for _, n := range sim.nodes {
 			n.process.crash()
@@ -65,7 +65,7 @@ func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
 
 // All monitors stall for 250 ms in every 400 ms. They must keep a healthy primary, and replace one that has failed.
 func TestSimulation_StallingMonitors(t *testing.T) {
-	for seed := range testsize.Choose[uint64](2, 8) {
+	for seed := range testsize.Choose[uint64](t, 2, 8) {
 		sim := newHealthySimulation(t, seed, "a", "b")
 		before := sim.reg.Maps[0]
 		sim.every(400*time.Millisecond, func() bool {
@@ -93,7 +93,7 @@ func TestSimulation_StallingMonitors(t *testing.T) {
 // A standby is cloned to a new address while the original is partitioned from everything. The clone must be admitted
 // without an operator, and the original must not rejoin when the partition heals.
 func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
-	for seed := range testsize.Choose[uint64](1, 4) {
+	for seed := range testsize.Choose[uint64](t, 1, 4) {
 		sim := newHealthySimulation(t, seed, "a", "b")
 		_, original := sim.primaryAndStandby()
 		original.process.frozenUntil = sim.now.Add(simReplaceDelay + 3*time.Second)
@@ -112,7 +112,7 @@ func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
 // The registry adds a standby to the in-sync set, but the primary is partitioned before it learns that. The standby takes
 // over, so the old primary must not serve reads as if it were still alone. Random faults rarely hit this window.
 func TestSimulation_PrimaryMissesAddition(t *testing.T) {
-	for seed := range testsize.Choose[uint64](1, 4) {
+	for seed := range testsize.Choose[uint64](t, 1, 4) {
 		sim := newHealthySimulation(t, seed, "a", "b")
 		primary, standby := sim.primaryAndStandby()
 

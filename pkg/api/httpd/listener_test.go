@@ -136,7 +136,7 @@ func TestListener_SlowLoginsDoNotBlockOthers(t *testing.T) {
 
 // Many clients on one machine connect concurrently, as they do after a failover.
 func TestListener_ManyClientsFromOneAddress(t *testing.T) {
-	clients := testsize.Choose(30, 1000)
+	clients := testsize.Choose(t, 30, 1000)
 	withFixture(t, fixtureOptions{connections: 2 * int64(clients), encrypted: true}, func(f *fixture) {
 		all := make([]*client, clients)
 		for i := range all {

@@ -94,7 +94,7 @@ func (s *store) commit(c *Collection) *Collection {
 
 // testAgainstModel applies random steps to a collection and to a slice of its elements. It discards or commits some of them.
 func testAgainstModel[T comparable](t *testing.T, kind Type, step func(*rand.Rand, *Collection, []T) []T, read func(*Collection) []T) {
-	for seed := range testsize.Choose[uint64](2, 10) {
+	for seed := range testsize.Choose[uint64](t, 2, 10) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		s := newStore(t, []Geometry{TinyGeometry, {PageEntries: 8, PageBytes: 300, InlineBytes: 600}}[seed%2])
 

@@ -63,7 +63,7 @@ func TestOverflow_MatchesModel(t *testing.T) {
 	l := List{s.open(New(TypeList))}
 	var model []string
 
-	for range testsize.Choose(40, 150) {
+	for range testsize.Choose(t, 40, 150) {
 		size := []int{1, 100, maxLeafBytes - entryOverhead - 1}[random.IntN(3)] + random.IntN(6)
 		element := text[random.IntN(13):][:size]
 

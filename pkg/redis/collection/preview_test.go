@@ -70,7 +70,7 @@ func TestPreview_ShowsEachType(t *testing.T) {
 
 func TestPreview_CostDoesNotGrowWithLength(t *testing.T) {
 	for kind := range previewColumns {
-		for _, length := range []int{99, 100, 101, testsize.Choose(5000, 100_000)} {
+		for _, length := range []int{99, 100, 101, testsize.Choose(t, 5000, 100_000)} {
 			s := newStore(t, DefaultGeometry)
 			p, bytesRead := s.preview(s.filled(kind, length, "an element of a queue"))
 

@@ -57,7 +57,7 @@ func TestList_WritesFewBytesAtEveryLength(t *testing.T) {
 	for length := 1; length <= 5000; length++ {
 		l.Insert(0, job)
 		l, _ = s.write(l)
-		if length > 100 && length%testsize.Choose(7, 1) != 0 {
+		if length > 100 && length%testsize.Choose(t, 7, 1) != 0 {
 			continue
 		}
 

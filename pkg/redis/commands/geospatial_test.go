@@ -52,8 +52,8 @@ func TestGeosearch_CrossesDateLineAndPoles(t *testing.T) {
 
 func TestGeosearch_ReadsFewPages(t *testing.T) {
 	const batch = 5000
-	places := testsize.Choose(20_000, 500_000)
-	nameBytes := testsize.Choose(100, 12) // Long names let few places fill enough pages.
+	places := testsize.Choose(t, 20_000, 500_000)
+	nameBytes := testsize.Choose(t, 100, 12) // Long names let few places fill enough pages.
 
 	redistest.Run(t, func(f *redistest.Fixture) {
 		// The places are spread over Germany. They are added from west to east, so that each batch rewrites few pages.

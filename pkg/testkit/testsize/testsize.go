@@ -9,19 +9,31 @@ package testsize
 import (
 	"os"
 	"runtime/debug"
+	"sync"
 	"testing"
 )
 
 // Variable is the environment variable that selects the full suite when nonempty.
 const Variable = "UNDERSTUDY_ALL"
 
-// Full reports whether the full suite is selected. Call it from a test rather than TestMain, or go test will not record
-// the dependency on the variable and may reuse a cached result from the other suite.
-func Full() bool { return os.Getenv(Variable) != "" }
+// Attribute is the key of the attribute that marks a test whose course depends on the suite. After the short suite,
+// deploy/test/once runs only the tests that have it, or were skipped.
+const Attribute = "sized"
 
-// Choose returns the value for the selected suite.
-func Choose[T any](short, full T) T {
-	if Full() {
+// marked has the names of the tests that have the attribute. Some ask for the size in a loop.
+var marked sync.Map
+
+// Full reports whether the full suite is selected. The result must affect only t and its subtests.
+func Full(t testing.TB) bool {
+	if _, isMarked := marked.LoadOrStore(t.Name(), true); !isMarked {
+		t.Attr(Attribute, "true")
+	}
+	return os.Getenv(Variable) != ""
+}
+
+// Choose returns the value for the selected suite. The result must affect only t and its subtests.
+func Choose[T any](t testing.TB, short, full T) T {
+	if Full(t) {
 		return full
 	}
 	return short
@@ -30,7 +42,7 @@ func Choose[T any](short, full T) T {
 // FullOnly skips the test unless the full suite is selected.
 func FullOnly(t testing.TB) {
 	t.Helper()
-	if !Full() {
+	if !Full(t) {
 		t.Skipf("set %s=1 to run this test", Variable)
 	}
 }
@@ -43,11 +55,10 @@ func RequireBuildTag(t testing.TB) {
 	t.Fatal("this package has tests that were not compiled: add -tags full to the go test command")
 }
 
-// RelaxGC makes the short suite collect garbage less often, which saves about a fifth of the time of a package that
-// allocates heavily but retains little. The heap can grow to five times its live size, so the full suite is left alone.
-// Call it from TestMain. Unlike [Full], it is safe there, because it changes no test's result.
+// RelaxGC collects garbage less often, which saves about a fifth of the time of a package that allocates heavily but
+// retains little. The heap can grow to five times its live size, but the collector works harder from 1 GiB on. Call it
+// from TestMain.
 func RelaxGC() {
-	if !Full() {
-		debug.SetGCPercent(400)
-	}
+	debug.SetGCPercent(400)
+	debug.SetMemoryLimit(1 << 30)
 }

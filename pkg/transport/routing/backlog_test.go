@@ -32,7 +32,7 @@ func (slowDisk) Txn(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 // Three times as many goroutines as the quota allows keep writing for longer than the request timeout. Initially there
 // is no primary.
 func TestBacklog_QueuesRequestsOverQuota(t *testing.T) {
-	limits := quota.LimitsFor(testsize.Choose[int64](2<<20, 32<<20), 1024)
+	limits := quota.LimitsFor(testsize.Choose[int64](t, 2<<20, 32<<20), 1024)
 	var net *memnet.Net
 	withFixture(t, func(_ *fixture, o *Options) {
 		net = memnet.New(1)

@@ -40,7 +40,7 @@ const (
 func TestLimits_ContainOneCaller(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
-	if !testsize.Full() {
+	if !testsize.Full(t) {
 		groups = slices.Chunk(attack.Find("JSON gateway/small calls/anonymous", "rpc/large calls/reader"), 1)
 	}
 	heap := watchHeap(t)

@@ -244,7 +244,7 @@ func TestHistory_DetectsStaleReadAndLostWrite(t *testing.T) {
 		l := c.Clients.StartLoad("load", 3)
 		time.Sleep(time.Second)
 		l.Stop()
-		require.Greater(t, c.Ledger.Shared.Len(), framework.ScaledCount(100))
+		require.Greater(t, c.Ledger.Shared.Len(), framework.ScaledCount(t, 100))
 		c.Verify()
 		c.Ledger.Shared.Begin(history.Operation{Kind: history.Read, Key: framework.SharedPrefix + "0"}).Returned("load-0-0")
 		c.Ledger.Shared.Begin(history.Operation{Kind: history.Read, Key: framework.SharedPrefix + "1"}).Returned("")

@@ -15,7 +15,7 @@ import (
 // holdLockDuringBurst checks that a lock is renewed while a burst of writes keeps the standbys more than a second behind.
 // The cluster must be healthy, because any other fault may cost a lock legitimately.
 func (c *chaos) holdLockDuringBurst() {
-	if !testsize.Full() {
+	if !testsize.Full(c.T) {
 		return
 	}
 

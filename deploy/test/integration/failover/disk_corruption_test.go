@@ -52,7 +52,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 		{"all restart, victim last", func(s *storageCase) { s.runFullRestart(s.intact, s.victim) }},
 	}
 	// The strides are primes, so a sample varies in every dimension.
-	stride, count := testsize.Choose(499, 19), 0
+	stride, count := testsize.Choose(t, 499, 19), 0
 	if os.Getenv(matrixVariable) != "" {
 		stride = 1
 	}

@@ -66,7 +66,7 @@ func (fc faultCase) run(t *testing.T, c *framework.Cluster) {
 	f := &faultCluster{Cluster: c, primary: m.Primary, standbys: c.Standbys(), spares: m.Spares}
 	l := c.Clients.StartLoad("load", 2)
 	time.Sleep(300 * time.Millisecond)
-	pause := c.Clients.MeasurePauseWithInterval(framework.ScaledInterval(5*time.Millisecond), "p", func() {
+	pause := c.Clients.MeasurePauseWithInterval(framework.ScaledInterval(t, 5*time.Millisecond), "p", func() {
 		fc.inject(f)
 		time.Sleep(time.Second)
 	})

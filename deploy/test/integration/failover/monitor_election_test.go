@@ -15,7 +15,7 @@ import (
 // election timeouts.
 func TestElection_CompletesWithinSecondOfStart(t *testing.T) {
 	t.Parallel()
-	for range testsize.Choose(1, 10) {
+	for range testsize.Choose(t, 1, 10) {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
 			c := framework.NewCluster(t, dir, framework.ThreeMonitors())
@@ -56,7 +56,7 @@ func TestLeaderCrash_NoRequestsFail(t *testing.T) {
 func TestLeaderCrash_TogetherWithPrimary(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()
-	for range testsize.Choose(1, 10) {
+	for range testsize.Choose(t, 1, 10) {
 		framework.WithCluster(t, framework.ThreeMonitors(), func(t *testing.T, c *framework.Cluster) {
 			c.Network.SetLANLatency()
 			leader := c.Monitors.Leader()

@@ -18,7 +18,7 @@ import (
 func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()
-	for _, expiry := range testsize.Choose([]time.Duration{5 * time.Second}, []time.Duration{300 * time.Millisecond, 5 * time.Second}) {
+	for _, expiry := range testsize.Choose(t, []time.Duration{5 * time.Second}, []time.Duration{300 * time.Millisecond, 5 * time.Second}) {
 		for name, fail := range map[string]func(*framework.Cluster, string){
 			"crash":      func(c *framework.Cluster, name string) { c.Nodes.Crash(name) },
 			"power loss": func(c *framework.Cluster, name string) { c.Nodes.PowerOff(name) },

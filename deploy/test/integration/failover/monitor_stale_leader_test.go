@@ -24,7 +24,7 @@ func checkMonotonicEpochs(c *framework.Cluster) (end func() int) {
 	for _, name := range c.Nodes.Names() {
 		wg.Go(func() {
 			var last wire.Heartbeat
-			for ; !stop.Load(); time.Sleep(framework.ScaledInterval(5 * time.Millisecond)) {
+			for ; !stop.Load(); time.Sleep(framework.ScaledInterval(c.T, 5*time.Millisecond)) {
 				hb, err := c.HTTP.Heartbeat(name)
 				if err != nil || len(hb.Maps) == 0 {
 					continue

@@ -103,7 +103,7 @@ func TestPartition_SideWithoutMonitor(t *testing.T) {
 		c.Eventually("app3 takes over", func() bool { m := c.MapStatus(); return m.Serving && m.Primary == "app3" })
 		c.Clients.MustPut("majority", "v")
 		require.Equal(t, problem.OutcomeUnknown, c.Clients.Put(framework.NodeAt("app1"), "minority", "v"))
-		time.Sleep(testsize.Choose(time.Minute, 10*time.Minute))
+		time.Sleep(testsize.Choose(t, time.Minute, 10*time.Minute))
 		require.NotEmpty(t, c.Clients.Put(framework.NodeAt("app1"), "minority-later", "v"))
 		c.Clients.MustPut("majority-later", "v")
 		c.Net.HealAll()

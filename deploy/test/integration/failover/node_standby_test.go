@@ -298,7 +298,7 @@ func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()
 	for _, first := range []int{0, 1} {
-		for _, monitor := range testsize.Choose([]bool{true}, []bool{false, true}) {
+		for _, monitor := range testsize.Choose(t, []bool{true}, []bool{false, true}) {
 			framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {
 				names := c.Nodes.Names()
 				l := c.Clients.StartLoad("load", 3)

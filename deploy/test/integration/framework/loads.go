@@ -38,7 +38,7 @@ func (c Clients) StartLoad(name string, writers int) *Load {
 					c.readBack(addrs[(i+w)%len(addrs)], key)
 				}
 				c.accessSharedKey(via, addrs[(i+2*w)%len(addrs)], fmt.Sprintf("%s-%d-%d", name, w, i), i)
-				time.Sleep(ScaledInterval(c.LoadInterval))
+				time.Sleep(ScaledInterval(c.T, c.LoadInterval))
 			}
 		})
 	}
@@ -114,7 +114,7 @@ func (c Clients) StartWriters(names ...string) (all map[string]*Writer, stop fun
 				select {
 				case <-ended:
 					return
-				case <-time.After(ScaledInterval(5 * time.Millisecond)):
+				case <-time.After(ScaledInterval(c.T, 5*time.Millisecond)):
 				}
 				start := time.Now()
 				resp := c.HTTP.Send(http.MethodPut, c.LoadTarget+wire.PathMaps+"/"+name+"/kv/n", fmt.Sprint(w.Acked+1))

@@ -61,7 +61,7 @@ func (c *Counters) increment(key string) {
 		at, c.last[key] = written, n
 		c.MaxLatency = max(c.MaxLatency, time.Since(start))
 		c.mu.Unlock()
-		time.Sleep(ScaledInterval(10 * time.Millisecond))
+		time.Sleep(ScaledInterval(c.c.T, 10*time.Millisecond))
 	}
 }
 

@@ -32,7 +32,7 @@ func (c Clients) StartLoadAt(m Machine) *MachineLoad {
 func (c Clients) StartLoadThrough(addresses ...string) *MachineLoad {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &MachineLoad{Cancel: cancel}
-	first, interval := c.Ledger.Total(), ScaledInterval(c.LoadInterval)
+	first, interval := c.Ledger.Total(), ScaledInterval(c.T, c.LoadInterval)
 	for _, addr := range addresses {
 		l.Wg.Go(func() {
 			var elapsed time.Duration

@@ -60,7 +60,7 @@ func (l *StrictLoad) repeat(call func(n int)) {
 	l.wg.Go(func() {
 		for n := 1; l.ctx.Err() == nil; n++ {
 			call(n)
-			time.Sleep(ScaledInterval(strictInterval))
+			time.Sleep(ScaledInterval(l.c.T, strictInterval))
 		}
 	})
 }
@@ -185,7 +185,7 @@ func (l *StrictLoad) StopAndVerify() time.Duration {
 	l.c.T.Helper()
 	l.stop()
 	require.Empty(l.c.T, l.violations, "of %d requests", l.calls)
-	require.Greater(l.c.T, l.calls, ScaledCount(100))
+	require.Greater(l.c.T, l.calls, ScaledCount(l.c.T, 100))
 	l.c.Verify()
 	s, err := l.c.HTTP.Replica(l.c.MapStatus().InSync[0])
 	require.NoError(l.c.T, err)

@@ -65,7 +65,7 @@ func clusterLayouts() []Options {
 // different layouts.
 func ForSeeds(t *testing.T, first int, run func(t *testing.T, seed uint64, o Options)) {
 	all := clusterLayouts()
-	from, runs := first, testsize.Choose(1, 2)
+	from, runs := first, testsize.Choose(t, 1, 2)
 	if n, err := strconv.Atoi(os.Getenv(RunsVariable)); err == nil {
 		from, runs = 0, n
 	}

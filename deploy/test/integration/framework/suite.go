@@ -18,12 +18,12 @@ import (
 const shortSizeFactor = 4
 
 // ScaledInterval returns the interval between a load's requests, given the interval in the full suite.
-func ScaledInterval(full time.Duration) time.Duration {
-	return testsize.Choose(shortSizeFactor*full, full)
+func ScaledInterval(t testing.TB, full time.Duration) time.Duration {
+	return testsize.Choose(t, shortSizeFactor*full, full)
 }
 
 // ScaledCount returns the number of requests of a paced load, given the number in the full suite.
-func ScaledCount(full int) int { return testsize.Choose(full/shortSizeFactor, full) }
+func ScaledCount(t testing.TB, full int) int { return testsize.Choose(t, full/shortSizeFactor, full) }
 
 // SampledRunner returns a substitute for t.Run that samples large tables. The short suite runs one case in each group of
 // four, rotating its position so that tables built from nested loops do not always select the same inner value.
@@ -58,7 +58,7 @@ func Main(m *testing.M) {
 		panic(err)
 	}
 
-	if !testsize.Full() && (os.Getenv(RunsVariable) != "" || os.Getenv(fromVariable) != "") {
+	if os.Getenv(RunsVariable) != "" || os.Getenv(fromVariable) != "" {
 		_ = os.Setenv(testsize.Variable, "1") // fails only for an invalid name
 	}
 	m.Run()

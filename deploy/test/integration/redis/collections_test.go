@@ -202,7 +202,7 @@ func auditPages(t *testing.T, lib *understudy.Client) (livePages int, orphans []
 // Clients of three proxies share five collections, while nodes and links fail, and proxies are paused and killed.
 func TestRedisCollections_AreLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
-	for seed := range redisSeeds() {
+	for seed := range redisSeeds(t) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			h := new(redisHistory)
@@ -256,7 +256,7 @@ func (h *redisHistory) recordCollections(c *framework.Cluster, random *rand.Rand
 	}
 	time.Sleep(time.Second)
 
-	for _, fault := range random.Perm(testsize.Choose(4, 8)) {
+	for _, fault := range random.Perm(testsize.Choose(c.T, 4, 8)) {
 		c.Network.SetLANLatency() // Healing a partition resets the links.
 		for i, p := range proxies {
 			c.Network.SetProxyDistance(p.Host, distances[i])
@@ -273,7 +273,7 @@ func (h *redisHistory) recordCollections(c *framework.Cluster, random *rand.Rand
 			injectRedisFault(c, proxies, random)
 		case 2:
 			c.Freeze(proxies[i].Host)
-			time.Sleep(time.Duration(1+random.IntN(testsize.Choose(2, 14))) * time.Second)
+			time.Sleep(time.Duration(1+random.IntN(testsize.Choose(c.T, 2, 14))) * time.Second)
 			c.Unfreeze(proxies[i].Host)
 		case 3:
 			c.Net.Crash(proxies[i].Host)

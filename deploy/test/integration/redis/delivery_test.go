@@ -127,7 +127,7 @@ func (o popOutage) startPops(t *testing.T, producer framework.RedisClient, worke
 
 func TestRedisSubscriber_MissesNothingThroughFailovers(t *testing.T) {
 	t.Parallel()
-	for seed := range redisSeeds() {
+	for seed := range redisSeeds(t) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
@@ -151,7 +151,7 @@ func TestRedisSubscriber_MissesNothingThroughFailovers(t *testing.T) {
 				})
 
 				random := rand.New(rand.NewPCG(seed, 0))
-				for range testsize.Choose(2, 6) {
+				for range testsize.Choose(t, 2, 6) {
 					losePrimaryDuringBurst(c, random)
 				}
 				injectRedisFault(c, proxies, random)

@@ -64,7 +64,7 @@ func saveImpatiently(ctx context.Context, proxies []framework.LocalProxy, random
 // Impatient clients time out, disconnect and reconnect through failovers. Patient ones share their requests.
 func TestRedis_DropsCommandsOfClientsThatLeft(t *testing.T) {
 	t.Parallel()
-	for seed := range redisSeeds() {
+	for seed := range redisSeeds(t) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
@@ -91,7 +91,7 @@ func TestRedis_DropsCommandsOfClientsThatLeft(t *testing.T) {
 				}
 
 				random := rand.New(rand.NewPCG(seed, 0))
-				for range testsize.Choose(3, 8) {
+				for range testsize.Choose(t, 3, 8) {
 					losePrimaryDuringBurst(c, random)
 				}
 				cancel()

@@ -239,17 +239,17 @@ func injectRedisFault(c *framework.Cluster, proxies []framework.LocalProxy, rand
 }
 
 // redisSeeds returns the number of seeds for a test with random faults. RunsVariable raises it.
-func redisSeeds() uint64 {
+func redisSeeds(t *testing.T) uint64 {
 	if os.Getenv(framework.RunsVariable) != "" {
 		return 50
 	}
-	return testsize.Choose[uint64](1, 4)
+	return testsize.Choose[uint64](t, 1, 4)
 }
 
 // Clients of four proxies share three keys. Neither a single fault nor a long outage fails a command.
 func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
-	for seed := range redisSeeds() {
+	for seed := range redisSeeds(t) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			h := new(redisHistory)
@@ -273,7 +273,7 @@ func TestRedis_IsLinearizableUnderFaults(t *testing.T) {
 				defer cancel()
 
 				random := rand.New(rand.NewPCG(seed, 0))
-				for range testsize.Choose(3, 8) {
+				for range testsize.Choose(t, 3, 8) {
 					injectRedisFault(c, proxies, random)
 				}
 

@@ -27,7 +27,7 @@ func TestJointPops_ServeInOrderThroughFaults(t *testing.T) {
 		"switchover":     func(s offerSimulation) { s.Admin.Switchover() },
 		"lost responses": func(s offerSimulation) { s.proxies[0].loseResponses(s.sleepBriefly) },
 	} {
-		for seed := range uint64(testsize.Choose(1, 6)) {
+		for seed := range uint64(testsize.Choose(t, 1, 6)) {
 			t.Run(fmt.Sprint(name, " seed ", seed), func(t *testing.T) {
 				t.Parallel()
 				withOfferCluster(t, func(t *testing.T, c offerCluster) {

@@ -40,7 +40,7 @@ type offerSimulation struct {
 // and in order. A run ends with a failover, because offers are then declined for ten minutes.
 func TestOffers_RunOnceAndInOrder(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(testsize.Choose(2, 12)) {
+	for seed := range uint64(testsize.Choose(t, 2, 12)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			withOfferCluster(t, func(_ *testing.T, c offerCluster) {

@@ -41,7 +41,7 @@ func TestRedisOutage_ServesCrowdOfProxyStartedDuringIt(t *testing.T) {
 		c.Nodes.Crash("app1")
 		c.Nodes.Crash("app2")
 
-		clients := sendWrites(c.Clients.StartProxy(login, "orders"), testsize.Choose(20, 600))
+		clients := sendWrites(c.Clients.StartProxy(login, "orders"), testsize.Choose(t, 20, 600))
 		time.Sleep(25 * time.Second)
 		c.Monitors.StartFirst()
 		c.Nodes.Start("app1")
@@ -66,7 +66,7 @@ func TestRedisOutage_WaitsForMinReplicas(t *testing.T) {
 
 				c.Nodes.PowerOff("app2")
 				time.Sleep(delay)
-				clients := sendWrites(p, testsize.Choose(4, 100))
+				clients := sendWrites(p, testsize.Choose(t, 4, 100))
 				time.Sleep(15 * time.Second)
 				c.Nodes.Start("app2")
 

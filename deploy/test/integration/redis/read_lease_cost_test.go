@@ -34,7 +34,7 @@ func TestReadLease_SavesRoundTrips(t *testing.T) {
 		c := p.RedisAt(here)
 		c.Do("HSET", "hash", "a", "1", "b", "2")
 
-		reads := framework.ScaledCount(1000)
+		reads := framework.ScaledCount(t, 1000)
 		require.LessOrEqual(t, countRoundTrips(t, c, reads, "GET", "present"), 0.05*float64(reads))
 		require.LessOrEqual(t, countRoundTrips(t, c, reads, "HGETALL", "hash"), 0.05*float64(reads))
 		require.GreaterOrEqual(t, p.LeasedReads(here)+p.Proxies[here].CacheHits(), 0.95*float64(2*reads))

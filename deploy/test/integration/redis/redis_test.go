@@ -99,7 +99,7 @@ func TestRedis_SharesHotKeyAmongProxies(t *testing.T) {
 		}
 		other.add(proxies[3].Redis(), limiterCommand("other"))
 
-		time.Sleep(testsize.Choose(600*time.Millisecond, 3*time.Second))
+		time.Sleep(testsize.Choose(t, 600*time.Millisecond, 3*time.Second))
 		hot.stop()
 		other.stop()
 
@@ -215,7 +215,7 @@ func TestRedis_AppliesWritesOnceThroughLongOutage(t *testing.T) {
 
 		c.Nodes.PowerOff("app1")
 		c.Nodes.PowerOff("app2")
-		time.Sleep(testsize.Choose(15*time.Second, 11*time.Minute))
+		time.Sleep(testsize.Choose(t, 15*time.Second, 11*time.Minute))
 		for _, load := range loads {
 			load.cancel()
 		}
