@@ -46,6 +46,7 @@ func TestStoredCluster_Write(t *testing.T) {
 	}
 	w := clusterWriter{newFixture(t, withPrevious), previous.Client}
 
+	w.must("user", "add", "shop", "--can", "write", "--map", "default", "--write-login", filepath.Join(w.Dir(), "shop.login"))
 	proxy := w.connectRedis("shop", w.cli)
 	w.writeBeforeSnapshot(proxy)
 	w.snapshotMap()
@@ -96,9 +97,8 @@ func (w clusterWriter) awaitSlowly(what string, cond func() bool) {
 	}
 }
 
-// writeRegistry adds a user, a setting and a crash both before and after a snapshot of the registry.
+// writeRegistry adds a setting and a crash both before and after a snapshot of the registry, and then a second user.
 func (w clusterWriter) writeRegistry() {
-	w.must("user", "add", "shop", "--can", "write", "--map", "default", "--write-login", filepath.Join(w.Dir(), "shop.login"))
 	w.must("config", "set", snapshottedConfig, offersDisabledConfig)
 	w.crashPrimary()
 	for i := range registryCommands {
@@ -119,7 +119,7 @@ func (w clusterWriter) writeRegistry() {
 	backup := filepath.Join(w.t.TempDir(), "backup.jsonl")
 	w.must("backup", "save", backup)
 	w.must("put", "native", "overwritten")
-	w.must("backup", "restore", backup, "--key", "native", "--overwrite")
+	w.must("backup", "restore", backup, "--map", "default", "--key", "native", "--overwrite")
 }
 
 func (w clusterWriter) crashPrimary() {
