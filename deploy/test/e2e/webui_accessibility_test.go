@@ -51,7 +51,7 @@ func TestWebUI_IsAccessible(t *testing.T) {
 	testsize.FullOnly(t)
 	axe := readAxe(t)
 
-	f := startSerialCluster(t, unencrypted)
+	f := startBrowserCluster(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
 	run[bool](b, axe+"; true")
 

@@ -26,7 +26,7 @@ func TestWebUI_ShowsApplications(t *testing.T) {
 	testsize.FullOnly(t)
 	axe := readAxe(t)
 
-	f := startSerialCluster(t, encrypted)
+	f := startBrowserCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "shop"))
 	proxy := f.startLocalProxy("--map", "shop")
 
@@ -74,7 +74,7 @@ func TestWebUI_FollowsProxiesStartedByHand(t *testing.T) {
 		skipUnlessCI(t, "redis-cli is not in PATH")
 	}
 	axe := readAxe(t)
-	f := startSerialCluster(t, func(_ *fixture, o *cluster.Options) { o.Secure = false })
+	f := startBrowserCluster(t, func(_ *fixture, o *cluster.Options) { o.Secure = false })
 
 	const password = "a-password-for-the-test"
 	passwordFile := filepath.Join(t.TempDir(), "password")

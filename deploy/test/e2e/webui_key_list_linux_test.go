@@ -20,7 +20,7 @@ func TestWebUI_ListsKeysAsRedisClientsDo(t *testing.T) {
 	testsize.FullOnly(t)
 	axe := readAxe(t)
 
-	f := startSerialCluster(t, encrypted)
+	f := startBrowserCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "shop"))
 	proxy := f.startLocalProxy("--map", "shop")
 	conn, err := redis.DialContext(t.Context(), "tcp", proxy.address, redis.DialPassword(proxy.password))

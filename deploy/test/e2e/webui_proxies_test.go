@@ -57,7 +57,7 @@ func fakeProxies(prefix string, count, faulty int) []webui.Proxy {
 func TestWebUI_ShowsProxies(t *testing.T) {
 	testsize.FullOnly(t)
 	axe := readAxe(t)
-	b := openTab(t, startSerialCluster(t, unencrypted).MonitorURL())
+	b := openTab(t, startBrowserCluster(t, unencrypted).MonitorURL())
 	run[bool](b, axe+"; true")
 	b.await("#health", "Cluster is healthy")
 

@@ -261,7 +261,7 @@ func (b *browserTab) requireOldFailuresSetApart() {
 
 // The web UI reports when its server is down, and a node's web UI works without a monitor.
 func TestWebUI_ReportsMonitorLoss(t *testing.T) {
-	f := startSerialCluster(t, unencrypted)
+	f := startBrowserCluster(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
 	b.await("#health", "Cluster is healthy")
 	f.kill("m1")
@@ -296,7 +296,7 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 
 // A follower relays the leader's status, which must not make the banner blame the leader.
 func TestWebUI_NamesLostFollower(t *testing.T) {
-	f := startSerialCluster(t, unencrypted, threeMonitors)
+	f := startBrowserCluster(t, unencrypted, threeMonitors)
 	leader, followers := f.leader()
 	follower := fmt.Sprint("m", 1+slices.Index(f.MonitorURLs(), followers[0]))
 	b := openTab(t, followers[0])
@@ -326,7 +326,7 @@ func (b *browserTab) requireLocalDates() {
 // With encryption, users log in and see only the data and actions that they are authorized for. The integration tests
 // cover multiple monitors, which lose their leader on a busy host that also runs a browser.
 func TestWebUI_RespectsPermissions(t *testing.T) {
-	f := startSerialCluster(t, encrypted)
+	f := startBrowserCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "orders"))
 	b := openTab(t, "about:blank") // shared by all users, each at a different process
 	login := func(addr, user string, perm ...string) {

@@ -26,7 +26,7 @@ func startValuesPage(t *testing.T, length int) valuesPage {
 	require.NoError(t, err)
 	axe := readAxe(t)
 
-	f := startSerialCluster(t, encrypted)
+	f := startBrowserCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "shop"))
 	proxy := f.startLocalProxy("--map", "shop")
 

@@ -66,10 +66,8 @@ type mapEpoch struct {
 // New returns an Observer that uses dial to connect to the processes.
 func New(dial func(ctx context.Context, network, address string) (net.Conn, error)) *Observer {
 	return &Observer{
-		http: &http.Client{
-			Timeout:   500 * time.Millisecond,
-			Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true},
-		},
+		// It keeps its connections, because a TLS handshake for each poll would cost more than the cluster's own work.
+		http:    &http.Client{Timeout: 500 * time.Millisecond, Transport: &http.Transport{DialContext: dial}},
 		allMaps: map[protocol.MapID]mapVersion{}, replicas: map[replica]replicaState{},
 		incarnations: map[incarnation]commitState{}, serving: map[mapEpoch]protocol.ReplicaIncarnation{},
 	}
@@ -90,6 +88,7 @@ func (o *Observer) ExpectSpares() {
 func (o *Observer) Watch(ctx context.Context, interval time.Duration, monitor string, nodes []string) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
+	defer o.http.CloseIdleConnections()
 	for {
 		o.Poll(ctx, monitor, nodes)
 		select {
