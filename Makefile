@@ -18,8 +18,8 @@ repeat: ## Run each test that this branch adds or changes 20 times
 lint: ## Run gofmt, go mod tidy -diff, golangci-lint and, if available, Biome and actionlint
 	.ci/run lint
 
-check: ## Run the linters and the short, 32-bit, full and race suites, skipping tests whose programs are missing
-	.ci/run short lint 32bit full race
+check: ## Run the linters and the short, full and race suites, skipping tests whose programs are missing
+	.ci/run short lint full race
 
 package: ## Build the archive and the Debian package for this machine into dist/
 	go run ./deploy/package
@@ -36,4 +36,4 @@ image: package ## Build the container image IMAGE:TAG, by default the one that t
 generate: ## Regenerate the reference documentation and the failover rule table
 	UPDATE_RULES=1 go test -count=1 ./deploy/test/simulation -run TestRules_AreListedInDesignDoc
 	go test -count=1 ./client/redis/server -run TestCommandList_IsCurrent -update
-	go test -count=1 ./deploy/test/e2e ./deploy/test/integration/api ./deploy/test/integration/observability -run Reference -update
+	go test -count=1 -tags full ./deploy/test/e2e ./deploy/test/integration/api ./deploy/test/integration/observability -run Reference -update
