@@ -19,6 +19,7 @@ import (
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 const emptyPoll = "XREADGROUP GROUP g w STREAMS s >"
@@ -309,6 +310,7 @@ func TestPolls_OfManyStreamsCommitThreeTimesPerMinute(t *testing.T) {
 
 // If the readers fell due one after another, each update would wake the next reader, forever.
 func TestPolls_LetStaggeredReadersRest(t *testing.T) {
+	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		for i := range 250 {

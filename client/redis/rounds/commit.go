@@ -331,12 +331,12 @@ func (r *round) handleFailure(u *commitUnit, err error) {
 			continue
 		}
 		b.reportError(retry.Attempt{
-			Outcome:         retry.CommitRejected,
-			Wrote:           len(b.writeSet) > 0,
-			ReadLate:        b.hasLateItems(),
-			PutsTooLarge:    u.txn != nil && putBytes(u.txn.Then) > kv.MaxTxn,
-			IntentsRejected: u.txn != nil && len(u.txn.Else) > 0,
-			UsedPatches:     r.Differ != nil,
+			Outcome:          retry.CommitRejected,
+			Wrote:            len(b.writeSet) > 0,
+			ReadLate:         b.hasLateItems(),
+			PutsTooLarge:     u.txn != nil && putBytes(u.txn.Then) > kv.MaxTxn,
+			IntentsRejected:  u.txn != nil && len(u.txn.Else) > 0,
+			UsedPatches:      r.Differ != nil,
 			ReserveUnclaimed: !r.isMapFull && b.reserveShare != kv.NoReserve,
 		}, err)
 	}

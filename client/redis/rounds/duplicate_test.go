@@ -9,10 +9,12 @@ import (
 
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // Each value moves to database 0 and is copied there. A proxy with an empty cache then reads the only remaining copy.
 func TestDuplicate_SharesNoPages(t *testing.T) {
+	testsize.FullOnly(t)
 	for write, read := range map[string]string{
 		"SET a @":      "GET b => @",
 		"RPUSH a x @":  `LRANGE b 0 -1 => ["x" @]`,
@@ -39,6 +41,7 @@ func TestDuplicate_SharesNoPages(t *testing.T) {
 }
 
 func TestDuplicate_ObeysLimitOnWrites(t *testing.T) {
+	testsize.FullOnly(t)
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		c.Fill("RPUSH", "a", 150_000)

@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/redis/executor"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // A script that exceeds a limit is undone, even if it catches errors. The programs around it are not.
@@ -92,6 +93,7 @@ func TestListing_LetsScriptDeleteMatches(t *testing.T) {
 }
 
 func TestScript_LimitsReadsUnlessItWrites(t *testing.T) {
+	testsize.FullOnly(t)
 	// The script stops at a missing key, so a trial cannot predict the others.
 	const reader = `EVAL "for i = 1, ARGV[1] do assert(select(2, pcall(redis.call, 'get', 'k' .. i))) end" 0 `
 	redistest.Run(t, func(f *redistest.Fixture) {

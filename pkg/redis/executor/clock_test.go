@@ -1,16 +1,18 @@
-package executor
+package executor_test
 
 import (
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/redis/executor"
 )
 
 func TestClock_FollowsWallClockWithoutRepeating(t *testing.T) {
 	const start, second = 1e15, 1e6
 
-	var c Clock
+	var c executor.Clock
 	for _, step := range []struct {
 		event      string
 		wall, want int64 // in microseconds

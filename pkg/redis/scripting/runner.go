@@ -105,8 +105,8 @@ func (r *Runner) prepareScript(cmd *executor.Command, args []string, pinned []Ha
 
 // compileScript returns the script with the given text, and caches it.
 func (r *Runner) compileScript(text string) (*script, resp.Reply) {
-	if len(text) > maxScriptBytes {
-		return nil, resp.Failuref(resp.CodeLimit, "script is too large: %d bytes, limit %d", len(text), maxScriptBytes)
+	if len(text) > MaxScriptBytes {
+		return nil, resp.Failuref(resp.CodeLimit, "script is too large: %d bytes, limit %d", len(text), MaxScriptBytes)
 	}
 	hash := sha1Hex(text)
 	if cached := r.cache.get(hash); cached != nil {

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// maxScriptBytes limits a script's text, and thereby the compiler's time and memory.
-	maxScriptBytes = 128 << 10
+	// MaxScriptBytes limits a script's text, and thereby the compiler's time and memory.
+	MaxScriptBytes = 128 << 10
 	// maxScriptErrorBytes limits the interpreter's error messages, which may quote the script's data.
 	maxScriptErrorBytes = 1 << 10
 	// scriptName is the file name in error messages, as in Redis.

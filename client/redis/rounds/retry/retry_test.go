@@ -118,6 +118,7 @@ func TestRejections_AlwaysEnd(t *testing.T) {
 }
 
 func TestRejections_FailOnlyProgramThatRanAlone(t *testing.T) {
+	testsize.FullOnly(t)
 	for _, m := range allModels() {
 		for _, a := range m.rejections() {
 			next := m

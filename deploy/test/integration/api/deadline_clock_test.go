@@ -128,6 +128,7 @@ func TestDeadline_TrustsWallClocksAfterOutage(t *testing.T) {
 
 // One node restarts with a wall clock that is far ahead, while the other keeps running and has the correct expiry clock.
 func TestDeadline_IgnoresWallClockOfRestartedNode(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	for _, role := range []string{"primary", "standby"} {
 		t.Run(role, func(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 
 // The lateness must not accumulate, and the nodes' wall clocks must not matter.
 func TestDeadline_SurvivesPrimaryChanges(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	for name, change := range map[string]func(c *framework.Cluster){
 		"crashes":     func(c *framework.Cluster) { c.Nodes.Start(crashPrimary(c)) },
@@ -112,6 +113,7 @@ func putWhileLagging(c *framework.Cluster, standby string, ttl time.Duration) fr
 }
 
 func TestDeadline_IsLateByLagOfPromotedStandby(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {
 		_, standby := c.Roles()
@@ -140,6 +142,7 @@ func TestDeadline_SurvivesFailoverUnderBacklog(t *testing.T) {
 // The standby's clock is behind, so it does not know that the key is due. If the link is still slow, it has not received
 // the deletion either.
 func TestDeadline_AppliesToReadsAtLaggingStandby(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	for _, delay := range []time.Duration{0, standbyLag} {
 		t.Run(delay.String(), func(t *testing.T) {
@@ -224,6 +227,7 @@ func TestDeadline_IgnoresMinReplicas(t *testing.T) {
 
 // A due key cannot be deleted, so it must be neither returned nor reported as missing. Other reads are unaffected.
 func TestDeadline_FailsOnlyCoveringReadsOnFullDisks(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, CopyOnWrite: true}, func(t *testing.T, c *framework.Cluster) {
 		due := putExpiring(c, "due", 2*time.Second)

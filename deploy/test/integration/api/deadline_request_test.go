@@ -253,6 +253,7 @@ func TestDeadline_ChecksLateResponse(t *testing.T) {
 // The primary fails after it has replicated a large transaction, but before its response arrives. With a lease for each
 // key, the client had to renew them all, and timed out.
 func TestDeadline_LargeTransactionSurvivesFailover(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	const keys, oneWay = 4000, 10 * time.Millisecond
 	for name, conditions := range map[string][]kv.Cond{"unconditional": nil, "conditional": {kv.Absent("session/0")}} {

@@ -1,6 +1,6 @@
-// The OpenAPI library is slow to compile, and these tests do not target data races.
+//go:build full && !race
 
-//go:build !race
+// The OpenAPI library is slow to compile, and these tests do not target data races.
 
 package api
 

@@ -1,6 +1,6 @@
-// This file uses the OpenAPI library, which is slow to compile. See openapi_test.go.
+//go:build full && !race
 
-//go:build !race
+// This file uses the OpenAPI library, which is slow to compile. See openapi_test.go.
 
 package api
 

@@ -36,7 +36,7 @@ func startCounterLoad(c *framework.Cluster) *counterLoad {
 		l.Wg.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				l.send(i%3 != 2)
-				time.Sleep(framework.ScaledInterval(t, 60*time.Millisecond))
+				time.Sleep(framework.ScaledInterval(c.T, 60*time.Millisecond))
 			}
 		})
 	}

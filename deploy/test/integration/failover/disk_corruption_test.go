@@ -256,6 +256,7 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 
 // Scrubbing is disabled, so only the standby's catch-up read can detect the corruption.
 func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, withScrubInterval(0), func(t *testing.T, c *framework.Cluster) {
 		primary, standby := c.Roles()

@@ -148,6 +148,7 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 
 // A removal that would destroy the quorum is rejected.
 func TestMembership_RemovalMustPreserveQuorum(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.ThreeMonitors(), func(t *testing.T, c *framework.Cluster) {
 		followers := c.Monitors.Followers()

@@ -11,6 +11,7 @@ import (
 // The standby needs over 500 ms for the queued writes, but acknowledges steadily. The writers must slow down instead of
 // losing it.
 func TestBurst_KeepsStandbyInSync(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	for name, b := range map[string]struct {
 		writers, size, rate int

@@ -155,6 +155,7 @@ func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 
 // A replica with a full disk is promoted if there is no alternative, so that reads continue.
 func TestFullDisk_LastReplicaIsPromoted(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {
 		full, other := c.Roles()

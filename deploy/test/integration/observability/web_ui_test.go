@@ -34,6 +34,7 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 
 // Only the primary reports the usage, so the other processes must ask it on the user's behalf.
 func TestWebUI_ShowsCacheUsageOnEveryProcess(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Monitors: 1, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Admin.CreateMap("shop")

@@ -128,6 +128,7 @@ func losePrimaryDuringBurst(c *framework.Cluster, random *rand.Rand) {
 
 // Each proxy has just started, so the first command also waits for its connection to the cluster.
 func TestRedis_AppliesCommandsOfClientThatClosesImmediately(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Network.SetLANLatency()

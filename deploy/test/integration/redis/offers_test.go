@@ -213,6 +213,7 @@ func TestOffers_EmptyPopPrecedesFollowingPush(t *testing.T) {
 
 // A client leaves at various moments while its pops are in flight. The elements that it has not been sent return in their order.
 func TestOffers_PutBackPopsOfClientThatLeft(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		observer := c.proxies[1].Redis()
@@ -235,6 +236,7 @@ func TestOffers_PutBackPopsOfClientThatLeft(t *testing.T) {
 
 // A proxy stops while a client streams increments. It answers exactly those that it has applied.
 func TestOffers_AreAnsweredBeforeShutdown(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		client := c.proxies[0].sequencingClient()
@@ -254,6 +256,7 @@ func TestOffers_AreAnsweredBeforeShutdown(t *testing.T) {
 
 // A pop finds a list empty on its second attempt. The first arrives later, and must not take an element that nobody would get.
 func TestOffers_DelayedAttemptHasNoEffect(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		consumer, producer := c.proxies[0].Redis(), c.proxies[1].Redis()
@@ -307,6 +310,7 @@ func requireVerdict(t *testing.T, want offer.Reason, send func() (offer.Reason, 
 
 // A full disk rejects an offer that has been evaluated. Its successor is delayed until there is free space, but must not run.
 func TestOffers_SequencesEndWithRollback(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		c.Admin.PauseFailover(true)
@@ -324,6 +328,7 @@ func TestOffers_SequencesEndWithRollback(t *testing.T) {
 
 // A node that becomes the primary again cannot know which of its last records have survived, so it continues no sequence.
 func TestOffers_SequencesEndWithEpoch(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	withOfferCluster(t, func(t *testing.T, c offerCluster) {
 		next := startSequence(c)

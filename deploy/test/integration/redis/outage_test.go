@@ -80,6 +80,7 @@ func TestRedisOutage_WaitsForMinReplicas(t *testing.T) {
 
 // The nodes cannot confirm the rejection, and the writes may have reached them.
 func TestRedisOutage_EndsWhenLoginIsRevoked(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Admin.CreateMap("orders")
@@ -102,6 +103,7 @@ func TestRedisOutage_EndsWhenLoginIsRevoked(t *testing.T) {
 }
 
 func TestRedisOutage_DoesNotDelayShutdown(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		p := c.Clients.StartProxies(nearProxy)[0]

@@ -25,6 +25,7 @@ func (c offerCluster) journalBytes(node string) (size int) {
 }
 
 func TestPatches_KeepRecordsSmall(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	for _, isDisabled := range []bool{false, true} {
 		t.Run(fmt.Sprint("offers disabled: ", isDisabled), func(t *testing.T) {
 			withOfferCluster(t, func(t *testing.T, c offerCluster) {
@@ -70,6 +71,7 @@ func TestPatches_KeepRecordsSmall(t *testing.T) {
 // A standby's value differs from the primary's, although its record still has the right checksum. The standby must never serve
 // the result of a patch on that value, and must get a new replica without help.
 func TestPatchMismatch_QuarantinesReplica(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	const marker = "base of a patch"
 	crcPolynomial := []byte{0xf1, 0x76, 0xec, 0x05, 0x01} // Adding it anywhere changes no CRC-32C.
 

@@ -216,6 +216,7 @@ func TestReadCache_SeesEveryChange(t *testing.T) {
 
 // A machine is paused with its clock stopped, so its table stays valid. Both machines increment a balance under a lock.
 func TestReadCache_StoppedClockLosesNoWrite(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	forEachReplica(t, shopPair(), func(t *testing.T, p *framework.ProxiedPair, here, there string) {
 		increment := func(c framework.RedisClient) {

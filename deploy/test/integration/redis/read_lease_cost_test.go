@@ -29,6 +29,7 @@ func countRoundTrips(t *testing.T, c framework.RedisClient, n int, command ...st
 }
 
 func TestReadLease_SavesRoundTrips(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	forEachReplica(t, framework.PairOptions{}, func(t *testing.T, p *framework.ProxiedPair, here, _ string) {
 		c := p.RedisAt(here)

@@ -56,6 +56,7 @@ func replicaFaults() map[string]func(p *framework.ProxiedPair, victim, partner s
 }
 
 func TestReadLease_IsLinearizableWhenReplicaFails(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	for name, fault := range replicaFaults() {
 		t.Run(name, func(t *testing.T) {
@@ -215,6 +216,7 @@ func TestReadLease_DelaysCloneAtSameAddress(t *testing.T) {
 
 // The standby cannot learn of the revocation from the monitor, so the primary must stop granting it read leases.
 func TestReadLease_RevocationIsPrompt(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithProxiedPair(t, framework.PairOptions{Secret: true}, func(t *testing.T, p *framework.ProxiedPair) {
 		c := p.RedisAt(p.Standby)

@@ -87,6 +87,7 @@ func (l *redisLoad) stop() {
 
 // Four proxies run scripts and simple increments on one key. Without intents, the distant one would starve.
 func TestRedis_SharesHotKeyAmongProxies(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Network.SetLANLatency()
@@ -110,6 +111,7 @@ func TestRedis_SharesHotKeyAmongProxies(t *testing.T) {
 }
 
 func TestRedis_OutlivesProxyWithIntent(t *testing.T) {
+	framework.SkipInShortSuite(t)
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
 		c.Network.SetLANLatency()

@@ -1,4 +1,4 @@
-package presence_test
+package server_test
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package scripting_test
+package server_test
 
 import (
 	"strconv"

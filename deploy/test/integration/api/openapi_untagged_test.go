@@ -1,0 +1,11 @@
+//go:build !full
+
+package api
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestOpenAPI_NeedsBuildTag(t *testing.T) { testsize.RequireBuildTag(t) }

@@ -1,0 +1,12 @@
+package simulation
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestMain(m *testing.M) {
+	testsize.RelaxGC()
+	m.Run()
+}
