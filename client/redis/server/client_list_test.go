@@ -74,6 +74,7 @@ func TestClientList_Filters(t *testing.T) {
 		synctest.Wait()
 		subscriber := f.Connect()
 		subscriber.Do("SUBSCRIBE news")
+		synctest.Wait() // A connection updates its line after its reply.
 		c := f.Connect()
 
 		require.Equal(f.T, "1 2 3", clientIDs(c, "CLIENT LIST"))

@@ -110,7 +110,7 @@ func TestRedisBulkMutants(t *testing.T) {
 		mutant.One("a summary covers all keys", redisRounds+"/wide.go", "kv.After(next.Key)", "next.Key"))
 }
 
-// TestRedisWriteLockMutants covers the rules of the engine's write lock.
+// TestRedisWriteLockMutants covers the rules of the write lock.
 func TestRedisWriteLockMutants(t *testing.T) {
 	// The lock stops all other Redis writes.
 	caughtBy(t, redisRounds, "TestWideProgram_DelaysEveryOtherWrite",

@@ -116,12 +116,11 @@ func (s suite) pattern() string {
 			continue
 		}
 
-		levels := strings.Split(regexp.QuoteMeta(name), "/")
-		prefix := ""
-		for _, level := range levels[:len(levels)-1] {
-			prefix += "^" + level + "$/"
+		prefix, own := "", regexp.QuoteMeta(name)
+		if above, last, isNested := strings.CutLast(own, "/"); isNested {
+			prefix, own = "^"+strings.ReplaceAll(above, "/", "$/^")+"$/", last
 		}
-		children[prefix] = append(children[prefix], levels[len(levels)-1])
+		children[prefix] = append(children[prefix], own)
 	}
 
 	var alternatives []string

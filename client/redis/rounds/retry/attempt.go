@@ -67,7 +67,7 @@ func (a Attempt) mayBlamePatch() bool { return a.UsedPatches && a.Code == proble
 func (a Attempt) isStillWide() bool   { return a.Outcome == WideRunEnded && a.Width == Wide }
 func (a Attempt) isSetback() bool     { return a.Outcome == Conflict || a.Outcome == Blocked }
 
-// Decision is what the engine must do after an attempt.
+// Decision is what a round must do after an attempt.
 type Decision struct {
 	Rule       string // the name of the rule that matched
 	Verdict    Verdict

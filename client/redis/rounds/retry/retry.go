@@ -1,6 +1,6 @@
 // Package retry decides whether a Redis command runs again after an attempt that did not commit, and how. It belongs to
-// the pure core: the engine describes the [Attempt], [State.Decide] applies the first matching rule of the table in
-// rules.go, and the engine carries out the [Decision]. See package engine for programs, batches and rounds.
+// the pure core: a round describes the [Attempt], [State.Decide] applies the first matching rule of the table in rules.go,
+// and the round carries out the [Decision]. See package rounds for the terms.
 //
 // If the cluster rejects an attempt, the program first runs alone, and then gets each remedy at most once. If it conflicts
 // with other writers, it escalates from intents to the write lock. The rules affect only

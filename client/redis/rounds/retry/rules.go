@@ -19,7 +19,7 @@ type rule struct {
 // false, so rejections cannot repeat forever.
 var rules = []rule{
 	{
-		// The commit may have been applied, so the engine must not repeat it.
+		// The commit may have been applied, so it must not be repeated.
 		name:    "request failed",
 		when:    func(f facts) bool { return f.Outcome == Failed },
 		verdict: ReturnBatch,
@@ -84,7 +84,7 @@ var rules = []rule{
 		remedy: func(s *State) { s.intentsRejected = true },
 	},
 	{
-		// A worker must be able to drain a full map. The rejection has told the engine that it is full.
+		// A worker must be able to drain a full map. The rejection has told the proxy that it is full.
 		name:   "claim the reserve",
 		when:   func(f facts) bool { return f.isMapFull() && f.ReserveUnclaimed && !f.triedReserve },
 		remedy: func(s *State) { s.triedReserve = true },

@@ -97,7 +97,7 @@ func (a *sessionApp) recordWrites() (s *scraper, allFailed bool) {
 // checkServedOrReported asserts that if the application's writes keep failing, no status is healthy and an alert pages.
 // The short suite does not wait that long.
 func (a *sessionApp) checkServedOrReported() {
-	if a.write() || !testsize.Full(a.c.T) {
+	if a.write() || !testsize.Full(a.T) {
 		return
 	}
 
