@@ -168,6 +168,9 @@ func (w clusterWriter) snapshotMap() {
 		w.start(node)
 		w.awaitConverged()
 		w.await(node+" has a snapshot", func() bool { return w.hasSnapshot(node) })
+
+		// The next restart must not cause another.
+		require.NoError(w.t, w.AddFlags(node, "-snapshot-bytes", "1GiB"))
 	}
 }
 
