@@ -101,6 +101,11 @@ func (w clusterWriter) awaitSlowly(what string, cond func() bool) {
 func (w clusterWriter) writeRegistry() {
 	w.must("config", "set", snapshottedConfig, offersDisabledConfig)
 	w.crashPrimary()
+
+	// A node would write a snapshot of all its records a minute after its start.
+	for _, node := range w.Nodes() {
+		require.NoError(w.t, w.Terminate(node))
+	}
 	for i := range registryCommands {
 		w.must("config", "set", fmt.Sprintf("replace-after=%dm", 10+i%2))
 	}
@@ -111,6 +116,8 @@ func (w clusterWriter) writeRegistry() {
 		return err == nil && len(complete) > 0
 	})
 
+	w.start(w.Nodes()...)
+	w.awaitConverged()
 	w.must("user", "add", "audit", "--can", "read", "--write-login", filepath.Join(w.Dir(), "audit.login"))
 	w.must("config", "set", loggedConfig)
 	w.crashPrimary()
