@@ -24,13 +24,13 @@ func TestFeatureLevel_AllowsLongKeysAndLargeValues(t *testing.T) {
 	key, large := strings.Repeat("é", kv.MaxKey/2), strings.Repeat("v", 2_000_000)
 	path := "/v1/kv/" + url.PathEscape(key)
 
-	l := levels{"m1": 3, "app1": 3, "app2": 2}
+	l := levels{"m1": 5, "app1": 5, "app2": 4}
 	o := l.options()
 	o.Monitors = 1
 	o.Secret = true
 	framework.WithCluster(t, o, func(t *testing.T, c *framework.Cluster) {
-		l.install(c, "app2", 3)
-		require.EqualValues(t, 2, c.HTTP.Cluster().FeatureLevel)
+		l.install(c, "app2", 5)
+		require.EqualValues(t, 4, c.HTTP.Cluster().FeatureLevel)
 
 		c.Admin.CreateMap("orders")
 		p := c.Clients.StartProxy(c.Admin.LoginFile("shop", "orders"), "orders")
@@ -54,7 +54,7 @@ func TestFeatureLevel_AllowsLongKeysAndLargeValues(t *testing.T) {
 		require.Equal(t, "OK", redis.Do("SET", "large", large))
 
 		for _, name := range c.Nodes.Names() {
-			l.install(c, name, 3)
+			l.install(c, name, 5)
 		}
 		require.Equal(t, "2", redis.Do("INCR", key))
 		require.Len(t, redis.Do("GET", "large"), len(large))
