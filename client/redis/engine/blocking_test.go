@@ -87,7 +87,7 @@ func TestBlocking_LimitsWatchedKeys(t *testing.T) {
 	})
 }
 
-// addLaggingProxy returns a proxy whose pop commits after 9 ms, just before [startBlocked] returns. It learns that later.
+// addLaggingProxy returns a proxy whose pop commits after 9 ms, just before [redistest.Proxy.StartBlocked] returns. It learns that later.
 func addLaggingProxy(f *redistest.Fixture) *redistest.Proxy {
 	if f.Primary != nil {
 		return f.AddProxy(9 * time.Millisecond)

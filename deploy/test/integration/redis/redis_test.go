@@ -126,7 +126,7 @@ func TestRedis_OutlivesProxyWithIntent(t *testing.T) {
 		hasIntent := func() bool {
 			return strings.Contains(
 				string(c.HTTP.Send(http.MethodGet, framework.MonitorAt(framework.MonitorName)+"/v1/state", "").Body),
-				"understudy-redis/intent/",
+				"understudy-redis/reservation/",
 			)
 		}
 		for start := time.Now(); !hasIntent(); {
