@@ -88,7 +88,7 @@ func TestScan_ReturnsEachKeyOnce(t *testing.T) {
 			want = append(want, fmt.Sprintf(`"k:%03d"`, i))
 			f.Write(executor.PutOp(fmt.Sprintf("k:%03d", i), strings.Repeat("v", 2<<10), 0))
 		}
-		f.Write(executor.PutOp("l", "", 0), executor.PutOp(redisformat.ReservedPrefix+"intent/k", "", 1000))
+		f.Write(executor.PutOp("l", "", 0), executor.PutOp(redisformat.ReservedPrefix+"reservation/k", "", 1000))
 
 		calls := 0
 		for cursor := `"0"`; calls == 0 || cursor != `"0"`; calls++ {

@@ -244,7 +244,7 @@ func TestRedis_RegainsRateOnHotKey(t *testing.T) {
 			time.Sleep(15 * time.Second)
 		},
 		"dead proxy's intent": func(c *framework.Cluster) {
-			c.Admin.MustSend(http.MethodPut, "/v1/kv/understudy-redis/intent/ef46db3751d8e999/0?ttl=3s", "x")
+			c.Admin.MustSend(http.MethodPut, "/v1/kv/understudy-redis/reservation/ef46db3751d8e999/0?ttl=3s", "x")
 			time.Sleep(3 * time.Second)
 		},
 		"failover": func(c *framework.Cluster) {
