@@ -328,13 +328,5 @@ func (p *Primary) resetBackoffAfterRestart(standby *peer) {
 
 // sameSet reports whether a and b contain the same elements in any order. Neither may contain duplicates.
 func sameSet(a, b []protocol.UUID) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for _, u := range a {
-		if !slices.Contains(b, u) {
-			return false
-		}
-	}
-	return true
+	return len(a) == len(b) && !slices.ContainsFunc(a, func(u protocol.UUID) bool { return !slices.Contains(b, u) })
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 )
 
@@ -33,14 +34,10 @@ type passwordReloader struct {
 
 func (r *passwordReloader) run(ctx context.Context) error {
 	r.settings.Log = zerolog.Nop() // Every read would repeat the startup's warnings.
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(ReloadInterval):
-			r.poll()
-		}
+	for wake.Sleep(ctx, ReloadInterval) == nil {
+		r.poll()
 	}
+	return nil
 }
 
 func (r *passwordReloader) poll() {

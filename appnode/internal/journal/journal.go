@@ -30,6 +30,7 @@
 package journal
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -97,9 +98,7 @@ type Options struct {
 
 // validate applies defaults and rejects invalid options.
 func (o *Options) validate() error {
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = DefaultSegmentBytes
-	}
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
 	if o.FS == nil || o.Dir == "" {
 		return errors.New("journal requires a file system and a directory")
 	}

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"time"
 
 	"understudy.example/pkg/protocol"
@@ -56,12 +57,9 @@ func (e *primaryEpoch) offerBar(core *lockedCore) offerBar {
 // hasSuccessor reports whether a standby is in sync and is not about to be removed. Down is not consulted, because it
 // describes the last promotion and can still list a replica that has since returned.
 func hasSuccessor(config protocol.MapConfig) bool {
-	for _, u := range config.InSync {
-		if u != config.Primary.UUID && !config.IsLeaving(u) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
+		return u != config.Primary.UUID && !config.IsLeaving(u)
+	})
 }
 
 // observeCrash starts the cooldown if a new configuration reports a recent crash.

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -149,9 +150,7 @@ func scanVisible(
 			start := understudy.From(redisformat.SkipInternal(position))
 
 			for e, err := range client.Scan(ctx, prefix, revision.option(), start) {
-				if revision == 0 {
-					revision = revisionFlag(client.Revision())
-				}
+				revision = cmp.Or(revision, revisionFlag(client.Revision()))
 				if redisformat.IsInternal(e.Key) {
 					position, more = e.Key, true
 					break

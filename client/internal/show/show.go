@@ -28,9 +28,7 @@ func newTable(w io.Writer, columns ...string) table {
 // row adds a row. An empty cell is shown as "-".
 func (t table) row(cells ...string) {
 	for i, c := range cells {
-		if c == "" {
-			c = "-"
-		}
+		c = cmp.Or(c, "-")
 		cells[i] = oneLine(c) // tabs and newlines would break the columns
 	}
 	fmt.Fprintln(t.w, strings.Join(cells, "\t")) // buffered; flush reports any error

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/systemd"
 )
@@ -132,18 +133,10 @@ func ReplaceFileLike(file string, text []byte, mode fs.FileMode, like fs.FileInf
 func RemoveFile(file string) error {
 	dir, base, err := safepath.OpenParent(file)
 	if err != nil {
-		return IgnoreMissing(err)
+		return disk.IgnoreMissing(err)
 	}
 	defer dir.Close()
-	return IgnoreMissing(dir.Remove(base))
-}
-
-// IgnoreMissing returns err, or nil if it reports a missing file.
-func IgnoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return disk.IgnoreMissing(dir.Remove(base))
 }
 
 // Systemctl runs systemctl. [Changes.Undo] does not roll that back.

@@ -20,6 +20,7 @@ import (
 	"strings"
 
 	"understudy.example/client/internal/safepath"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/textfile"
 )
 
@@ -146,5 +147,5 @@ func Exists(root, name string) bool {
 func ReadOptional(root, name string) (string, error) {
 	data, err := safepath.ReadFile(filepath.Join(root, name))
 	text, _ := textfile.Decode(data) // The parsers reject an invalid byte, unless it is in a comment.
-	return string(text), IgnoreMissing(err)
+	return string(text), disk.IgnoreMissing(err)
 }

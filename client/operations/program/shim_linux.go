@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"understudy.example/pkg/daemon"
 )
 
 // clockCheckInterval bounds each wait in the shim. Go timers do not advance while the machine is suspended, so a single
@@ -101,7 +101,7 @@ func runShim(args []string, caller io.Reader) int {
 	control := make(chan message)
 	go readMessages(caller, control) // runs until the process exits
 	for s.reap() {
-		wait := min(s.deadline-uptime(), clockCheckInterval)
+		wait := min(s.deadline-daemon.Uptime(), clockCheckInterval)
 		if wait <= 0 {
 			s.detach = false
 			s.deadlineFinal = true
@@ -130,7 +130,7 @@ func startCommand(args []string) (*shim, error) {
 		return nil, errors.New(shimName + " is internal to lock and node on-role")
 	}
 	deadline, _ := strconv.ParseInt(args[0], 10, 64) // a parse error yields 0, which is in the past
-	if time.Duration(deadline) <= uptime() {
+	if time.Duration(deadline) <= daemon.Uptime() {
 		return nil, fmt.Errorf("%s was not started: deadline already passed", args[2])
 	}
 	if err := becomeSubreaper(); err != nil {
@@ -212,7 +212,7 @@ func (s *shim) terminate() {
 
 // beginGracePeriod terminates all processes and schedules SIGKILL within [GracePeriod].
 func (s *shim) beginGracePeriod() {
-	s.deadline = min(s.deadline, uptime()+GracePeriod)
+	s.deadline = min(s.deadline, daemon.Uptime()+GracePeriod)
 	s.deadlineFinal = true
 	s.terminate()
 }
@@ -223,12 +223,4 @@ func exitCode(status syscall.WaitStatus) int {
 		return exitSignal + int(status.Signal())
 	}
 	return status.ExitStatus()
-}
-
-// uptime reads the deadline clock shared by the caller and the shim. Unlike Go's monotonic clock, it advances while the
-// machine is suspended, as does the lease on the remote machine.
-func uptime() time.Duration {
-	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // supported by every kernel that Go runs on
-	return time.Duration(now.Nano())
 }

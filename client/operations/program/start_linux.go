@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"understudy.example/pkg/daemon"
 )
 
 // sendTimeout bounds the write of a control message. The socket fills up only if the shim is suspended.
@@ -18,7 +20,7 @@ const sendTimeout = time.Second
 
 // uptimeAt converts t to [uptime] nanoseconds. It reads the uptime first, so that a pause between the two clock
 // readings makes the deadline earlier rather than later.
-func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), math.MaxInt64/2)) }
+func uptimeAt(t time.Time) int64 { return int64(daemon.Uptime() + min(time.Until(t), math.MaxInt64/2)) }
 
 // shimRun implements [Run]. It holds the caller's end of the control socket to a [shim].
 type shimRun struct {

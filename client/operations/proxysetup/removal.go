@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/sys/systemd"
@@ -156,7 +157,7 @@ func (p *session) deleteFiles(ctx context.Context) error {
 func removeTree(name string) error {
 	parent, err := safepath.OpenDir(filepath.Dir(name))
 	if err != nil {
-		return host.IgnoreMissing(err)
+		return disk.IgnoreMissing(err)
 	}
 	defer parent.Close()
 	return parent.RemoveAll(filepath.Base(name))

@@ -5,6 +5,7 @@ import (
 	"os"
 
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/disk"
 )
 
 // retireProxies stops and disables a clone's proxies, and archives their logins so that none can start again.
@@ -34,7 +35,7 @@ func (s *session) retireProxies(ctx context.Context, o Options, archive string) 
 
 		name := p.Name() // It comes from the login.
 		login := s.changes.Path(p.Instance.ConfigFile("login"))
-		if err := os.Rename(login, login+"."+archive); host.IgnoreMissing(err) != nil {
+		if err := os.Rename(login, login+"."+archive); disk.IgnoreMissing(err) != nil {
 			return err
 		}
 		s.Printf("stopped and disabled proxy %s and archived its login, because it served the original's data", name)

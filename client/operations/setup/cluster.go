@@ -133,7 +133,7 @@ func (s *session) awaitResponse(ctx context.Context, address string, timeout tim
 
 // queryAll queries all addresses concurrently, so unresponsive servers cost only one timeout in total.
 func (s *session) queryAll(ctx context.Context, addresses ...string) []response {
-	addresses = uniqueAddresses(addresses)
+	addresses = addrlist.Distinct(addresses)
 	responses := make([]response, len(addresses))
 	var wg sync.WaitGroup
 	for i, address := range addresses {
@@ -211,7 +211,7 @@ func monitorAddresses(status wire.Cluster) (addresses []string) {
 	for _, m := range status.MonitorProcesses() {
 		addresses = append(addresses, m.Address)
 	}
-	return uniqueAddresses(addresses)
+	return addrlist.Distinct(addresses)
 }
 
 // nodeAddresses returns the node addresses in status, reachable nodes first.
@@ -231,7 +231,7 @@ func nodeAddresses(status wire.Cluster) []string {
 			reachable = append(reachable, n.Address)
 		}
 	}
-	return uniqueAddresses(append(reachable, others...))
+	return addrlist.Distinct(append(reachable, others...))
 }
 
 func isUp(n wire.NodeStatus) bool { return n.Name != "" && n.State != protocol.StateUnreachable }

@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/disk"
 )
 
 // changes adds what concerns the daemons' settings and data to [host.Changes].
@@ -66,7 +67,7 @@ func (c *changes) removeData(kind string) error { return c.forEachData(kind, (*o
 func (c *changes) forEachData(kind string, fn func(dir *os.Root, name string) error) error {
 	dir, err := safepath.OpenDir(c.Path(dataDir(kind)))
 	if err != nil {
-		return host.IgnoreMissing(err)
+		return disk.IgnoreMissing(err)
 	}
 	defer dir.Close()
 

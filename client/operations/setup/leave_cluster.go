@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/operations/host"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -73,7 +74,7 @@ func (s *session) localClusterStatus(ctx context.Context) (wire.Cluster, error) 
 	// A removed monitor has no leader, but still lists the other monitors.
 	monitors := s.state.access().Monitors
 	reported := monitorAddresses(bestStatus(s.queryAll(ctx, monitors...)))
-	status, err := s.awaitLeader(ctx, uniqueAddresses(append(monitors, reported...)))
+	status, err := s.awaitLeader(ctx, addrlist.Distinct(append(monitors, reported...)))
 	if id := s.state.identity.Cluster; err == nil && (status.Cluster == "" || (id != "" && id != status.Cluster)) {
 		err = host.Unavailable("the settings in /etc/understudy list no monitor of the cluster that this machine's data is from")
 	}

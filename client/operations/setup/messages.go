@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -61,7 +62,7 @@ func explainLost(status wire.Cluster, maps []string) string {
 			commands = append(commands, "understudy backup restore BACKUP"+flags)
 		}
 	}
-	return text + "\n  " + strings.Join(uniqueAddresses(commands), "\n  ") +
+	return text + "\n  " + strings.Join(addrlist.Distinct(commands), "\n  ") +
 		"\nSee /usr/share/understudy/docs/disaster-recovery.md."
 }
 

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/addrlist"
 	"understudy.example/pkg/transport/heartbeat"
 	"understudy.example/pkg/transport/wire"
 )
@@ -84,7 +85,7 @@ func (s survey) isolatedNodes() (addresses []string) {
 	for _, resp := range s {
 		addresses = append(addresses, nodeByName(resp.status, resp.status.SourceNode).Address)
 	}
-	return uniqueAddresses(addresses)
+	return addrlist.Distinct(addresses)
 }
 
 // lostSettings returns the lost registry's settings if a node still has them, or nil otherwise.
@@ -118,7 +119,7 @@ func (s *session) rebuild(ctx context.Context, monitor string, relayed []string,
 	for _, report := range rebuilt.Reports {
 		names = append(names, report.Name)
 	}
-	s.Printf("rebuilt the registry from %s: no acknowledged writes were lost", strings.Join(uniqueAddresses(names), ", "))
+	s.Printf("rebuilt the registry from %s: no acknowledged writes were lost", strings.Join(addrlist.Distinct(names), ", "))
 	status, err := s.status(ctx, []string{monitor})
 	if err != nil {
 		return err

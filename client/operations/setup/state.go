@@ -13,6 +13,7 @@ import (
 	"understudy.example/client/operations/host"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/version"
+	"understudy.example/pkg/transport/addrlist"
 )
 
 // Daemon kinds, as used in file and unit names.
@@ -163,7 +164,7 @@ func (s state) monitors(self string) (all []string) {
 	if len(all) == 0 && s.isNode() {
 		return []string{defaultMonitorListen}
 	}
-	return uniqueAddresses(all)
+	return addrlist.Distinct(all)
 }
 
 // checkEncrypted rejects a machine that belongs to an unencrypted cluster.
@@ -224,14 +225,4 @@ func (s state) access() Access {
 		access.Node = localAddress(s.node.listen())
 	}
 	return access
-}
-
-// uniqueAddresses returns addresses in their original order, without duplicates or empty strings.
-func uniqueAddresses(addresses []string) (all []string) {
-	for _, a := range addresses {
-		if a != "" && !slices.Contains(all, a) {
-			all = append(all, a)
-		}
-	}
-	return all
 }

@@ -191,11 +191,7 @@ func intentTTLFor(roundTime time.Duration) time.Duration {
 	return min(max(intentTTL, 4*roundTime), maxIntentTTL)
 }
 
-func (r *intents) assignPriority(b *batch) {
-	if b.priority == "" {
-		b.priority = r.newPriority
-	}
-}
+func (r *intents) assignPriority(b *batch) { b.priority = cmp.Or(b.priority, r.newPriority) }
 
 // hasIntent reports whether a batch ahead of p has an intent on key.
 func (r *intents) hasIntent(key string, p priority) bool {

@@ -93,12 +93,7 @@ func rebuild(ctx context.Context, req *request, msg wire.RebuildRequest) (any, e
 	}
 	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
 	out.Serving = req.await(ctx, func(*failover.Monitor, time.Time) bool {
-		for _, rebuilt := range cmd.Maps {
-			if !req.isServing(rebuilt.Map, rebuilt.Epoch) {
-				return false
-			}
-		}
-		return true
+		return !slices.ContainsFunc(cmd.Maps, func(m registry.RebuildMap) bool { return !req.isServing(m.Map, m.Epoch) })
 	})
 	return out, nil
 }

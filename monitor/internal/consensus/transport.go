@@ -52,14 +52,7 @@ func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 }
 
 // awaitTick blocks until the next wall-clock multiple of heartbeatInterval, or until the link is closed.
-func (p *pacedTransport) awaitTick() {
-	timer := time.NewTimer(wake.Until(heartbeatInterval))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-p.ctx.Done():
-	}
-}
+func (p *pacedTransport) awaitTick() { _ = wake.Sleep(p.ctx, wake.Until(heartbeatInterval)) }
 
 // limitBatch returns the longest prefix of entries that fits in maxBatchBytes, but at least one entry.
 func limitBatch(entries []*raft.Log) []*raft.Log {

@@ -116,7 +116,7 @@ func WriteFile(fsys FS, op, name string, data []byte) error {
 func Replace(fsys FS, op, name string, fill func(io.Writer) error) error {
 	temp := name + TempSuffix
 	if err := writeTemp(fsys, op, temp, fill); err != nil {
-		return errors.Join(err, ignoreMissing(fsys.Remove(op, temp)))
+		return errors.Join(err, IgnoreMissing(fsys.Remove(op, temp)))
 	}
 	if err := fsys.Rename(op, temp, name); err != nil {
 		return fmt.Errorf("rename %s: %w", temp, err)
@@ -147,7 +147,8 @@ func writeTemp(fsys FS, op, temp string, fill func(io.Writer) error) (err error)
 	return nil
 }
 
-func ignoreMissing(err error) error {
+// IgnoreMissing returns err, or nil if it reports a missing file.
+func IgnoreMissing(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

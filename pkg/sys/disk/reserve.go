@@ -55,7 +55,7 @@ func OpenReserve(fsys FS, name string, size int64) (*Reserve, error) {
 	if err == nil {
 		r.size.Store(info.Size())
 	}
-	return r, ignoreMissing(err)
+	return r, IgnoreMissing(err)
 }
 
 // Size returns how many bytes the reserve can free.

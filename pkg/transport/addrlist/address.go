@@ -3,6 +3,7 @@ package addrlist
 import (
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -42,4 +43,14 @@ func Host(address string) string {
 func Port(address string) string {
 	_, port, _ := net.SplitHostPort(address)
 	return port
+}
+
+// Distinct returns addresses in their original order, without duplicates or empty strings.
+func Distinct(addresses []string) (result []string) {
+	for _, address := range addresses {
+		if address != "" && !slices.Contains(result, address) {
+			result = append(result, address)
+		}
+	}
+	return result
 }

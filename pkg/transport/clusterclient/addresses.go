@@ -30,7 +30,7 @@ type addressBook struct {
 
 func newAddressBook(configured []string, login func() []string) *addressBook {
 	return &addressBook{
-		configured:   distinct(configured),
+		configured:   addrlist.Distinct(configured),
 		login:        login,
 		initialLogin: login(),
 		nodesChanged: wake.NewNotifier(),
@@ -45,7 +45,7 @@ func (b *addressBook) all() []string {
 			added = append(added, address)
 		}
 	}
-	return distinct(slices.Concat(b.configured, added, b.knownNodes()))
+	return addrlist.Distinct(slices.Concat(b.configured, added, b.knownNodes()))
 }
 
 func (b *addressBook) isHint(address string) bool { return !slices.Contains(b.configured, address) }
@@ -70,7 +70,7 @@ func (b *addressBook) addNodes(addresses ...string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	nodes := distinct(slices.Concat(addresses, b.nodes))
+	nodes := addrlist.Distinct(slices.Concat(addresses, b.nodes))
 	nodes = nodes[:min(len(nodes), maxKnownNodes)]
 	if !slices.Equal(nodes, b.nodes) {
 		b.nodes = nodes
@@ -88,14 +88,4 @@ func (b *addressBook) reportNodes(ctx context.Context, report func([]string)) {
 			report(b.knownNodes())
 		}
 	}
-}
-
-// distinct returns the first occurrence of each address that is not empty.
-func distinct(addresses []string) (result []string) {
-	for _, address := range addresses {
-		if address != "" && !slices.Contains(result, address) {
-			result = append(result, address)
-		}
-	}
-	return result
 }

@@ -55,11 +55,10 @@ func (r *request) waitInBacklog(ctx context.Context, delay time.Duration) {
 	}
 	b.setSleeping(r.waiter, true)
 	defer b.setSleeping(r.waiter, false)
-	timer := time.NewTimer(delay)
-	defer timer.Stop()
+
 	select {
 	case <-r.waiter.wakeC:
-	case <-timer.C:
+	case <-time.After(delay):
 	case <-ctx.Done():
 	}
 }

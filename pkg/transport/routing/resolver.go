@@ -238,11 +238,10 @@ func (r *resolver) sleep(ctx context.Context, delay time.Duration) error {
 	if delay == 0 {
 		return ctx.Err()
 	}
-	timer := time.NewTimer(delay)
-	defer timer.Stop()
+
 	select {
 	case <-ctx.Done():
-	case <-timer.C:
+	case <-time.After(delay):
 	case <-r.skipDelay:
 	}
 	return ctx.Err()

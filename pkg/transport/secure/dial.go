@@ -9,6 +9,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"understudy.example/pkg/sys/wake"
 )
 
 // activateByte is the first byte that a member sends after the handshake. The server echoes it to confirm that it
@@ -284,10 +286,7 @@ func (p *idlePool) refill(address string) {
 	p.refilling[address] = true
 	ctx := p.ctx
 	p.wg.Go(func() {
-		select {
-		case <-ctx.Done():
-		case <-time.After(refillDelay):
-		}
+		_ = wake.Sleep(ctx, refillDelay)
 		for p.add(ctx, address) {
 		}
 	})
