@@ -7,7 +7,8 @@
 //  2. The writer passes [Evaluator.Bind] to the store, which runs the programs unless the request is a duplicate (run.go).
 //  3. If the store records the result, the evaluator remembers which offers have run, for their successors.
 //
-// Whatever goes wrong with a program, it is undone and declined. Its proxy then runs it, and reports any error.
+// Whatever goes wrong with a program, it is undone and declined. Its proxy then runs it, and reports any error. Only a
+// loop ends the process (runaway.go).
 //
 // The package may import only pkg.
 package evaluator
@@ -153,13 +154,18 @@ func (n *Node) Prepare(t *kv.Txn, pace func() error) (request *Request, _ error)
 			if err := pace(); err != nil {
 				return nil, err
 			}
-			if script, ok := n.loadCaches().scripts.Load(text); ok && pinned+script.Memory() <= maxPinnedBytes {
+			if script, ok := n.compile(text); ok && pinned+script.Memory() <= maxPinnedBytes {
 				pinned += script.Memory()
 				request.scripts = append(request.scripts, script)
 			}
 		}
 	}
 	return request, nil
+}
+
+func (n *Node) compile(text string) (_ scripting.Handle, ok bool) {
+	defer limitCPUTime()()
+	return n.loadCaches().scripts.Load(text)
 }
 
 // A request compiles scripts up to maxRequestScriptBytes, and each counts as minScriptBytes more than its text.
@@ -201,6 +207,7 @@ type call struct {
 
 // Run implements [store.Call].
 func (c *call) Run(reader *store.Reader) (result store.CallResult) {
+	defer limitCPUTime()()
 	defer func() {
 		if cause := recover(); cause != nil {
 			c.log.Error().Func(logs.Sampled()).Str("panic", fmt.Sprint(cause)).Bytes("stack", debug.Stack()).

@@ -28,7 +28,7 @@ import (
 func newTestNode(t *testing.T) *node {
 	t.Helper()
 	fs := memdisk.New()
-	dir, err := datadir.Open(fs, "/node", rand.Reader)
+	dir, err := datadir.Open(fs, "/node", rand.Reader, "")
 	require.NoError(t, err)
 	n := newNode(Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop(), Files: fs, WallClock: time.Now}, dir)
 	n.opts.Build.FeatureLevel = protocol.MaxSupportedLevel

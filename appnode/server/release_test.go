@@ -81,7 +81,7 @@ func newTestReplicaManager(t *testing.T) *replicaManager {
 	o.Name, o.Listen, o.Data, o.Files, o.Log = "app1", "app1:8081", "/node", memdisk.New(), zerolog.Nop()
 	o.SegmentBytes = 256 << 10
 	o.Network.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
-	dir, err := datadir.Open(o.Files, o.Data, rand.Reader)
+	dir, err := datadir.Open(o.Files, o.Data, rand.Reader, "")
 	require.NoError(t, err)
 	n := newNode(o, dir)
 	require.NoError(t, n.open())

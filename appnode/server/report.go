@@ -129,7 +129,6 @@ func (r *reporter) baseHeartbeat() wire.Heartbeat {
 		Address:          r.opts.Address(),
 		Priority:         r.opts.Priority,
 		Stopping:         r.stopping.Load(),
-		CleanStart:       r.dir.IsCleanStart(),
 		Build:            r.opts.Build,
 		Level:            r.registry.level(),
 		Monitors:         len(r.opts.Monitors),

@@ -127,7 +127,8 @@ func (r *MapReport) equal(o *MapReport) bool {
 		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
 		r.Keys == o.Keys && r.Bytes == o.Bytes && r.BytesWritten == o.BytesWritten && r.BusyMS == o.BusyMS &&
 		r.Upstream == o.Upstream && r.Fault == o.Fault && r.Diverged == o.Diverged && slices.Equal(r.Peers, o.Peers) &&
-		r.DedupQuota == o.DedupQuota && r.MemoryFull == o.MemoryFull && r.MaxBytes == o.MaxBytes && r.CachedBytes == o.CachedBytes
+		r.DedupQuota == o.DedupQuota && r.MemoryFull == o.MemoryFull && r.MaxBytes == o.MaxBytes && r.CachedBytes == o.CachedBytes &&
+		r.OffersDeclined == o.OffersDeclined
 }
 
 func (c *MapConfig) id() MapID { return c.Map }
@@ -139,5 +140,5 @@ func (c *MapConfig) equal(o *MapConfig) bool {
 		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.InMaintenance, o.InMaintenance) &&
 		slices.Equal(c.Members, o.Members) && slices.Equal(c.AsyncStandbys, o.AsyncStandbys) &&
 		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Pinned == o.Pinned &&
-		c.DegradedFailoverAt.Equal(o.DegradedFailoverAt) && c.CrashedAt.Equal(o.CrashedAt)
+		c.DegradedFailoverAt.Equal(o.DegradedFailoverAt)
 }

@@ -72,6 +72,10 @@ func TestDeltaCodec_DiffCoversEveryField(t *testing.T) {
 func requireEveryField[T any, P protocol.Element[T]](t *testing.T) {
 	t.Helper()
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[T]()) {
+		if field.Type == reflect.TypeFor[protocol.RetiredField]() {
+			continue
+		}
+
 		before := make([]T, 1)
 		now := slices.Clone(before)
 		setNonZero(t, reflect.ValueOf(&now[0]).Elem().FieldByIndex(field.Index))

@@ -51,7 +51,7 @@ func TestRemoveAll_LeavesForeignDirectory(t *testing.T) {
 		require.Len(t, entries, 1, "the map's own files must be gone")
 
 		require.NoError(t, d.Close())
-		_, err = Open(fsys, "/data", rand.Reader)
+		_, err = Open(fsys, "/data", rand.Reader, "")
 		require.NoError(t, err)
 	}
 }

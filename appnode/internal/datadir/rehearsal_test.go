@@ -15,7 +15,7 @@ import (
 
 // openWithSegment opens the directory of [newPopulatedDisk] through fsys, and gives map 1 a file.
 func openWithSegment(t *testing.T, fsys disk.FS) *Dir {
-	d, err := Open(fsys, "/data", rand.Reader)
+	d, err := Open(fsys, "/data", rand.Reader, "")
 	require.NoError(t, err)
 	require.NoError(t, disk.MakeDir(fsys, "test", d.MapDir(1)))
 	require.NoError(t, disk.WriteFile(fsys, "test", d.MapDir(1)+"/segment", nil))

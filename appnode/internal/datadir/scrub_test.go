@@ -18,7 +18,7 @@ import (
 // maps.
 func newPopulatedDisk(t *testing.T) *memdisk.Disk {
 	mem := memdisk.New()
-	d, err := Open(mem, "/data", rand.Reader)
+	d, err := Open(mem, "/data", rand.Reader, "")
 	require.NoError(t, err)
 	for _, err := range []error{
 		d.SetMap(0, "default"), d.SetMap(1, "orders"), d.SetAcceptedEpoch(0, 3), d.SetMonitors([]string{"m1:1"}),
@@ -33,7 +33,7 @@ func newPopulatedDisk(t *testing.T) *memdisk.Disk {
 func TestScrub_RewritesEachFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := newPopulatedDisk(t)
-		d, err := Open(mem, "/data", rand.Reader)
+		d, err := Open(mem, "/data", rand.Reader, "")
 		require.NoError(t, err)
 		require.NoError(t, d.SetAcceptedEpoch(0, 4))
 		for _, name := range scrubbedNames {
@@ -59,7 +59,7 @@ func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 		content, err := disk.ReadFile(mem, "test", path)
 		require.NoError(t, err)
 		require.NoError(t, mem.BreakSector(path, 0))
-		d, err := Open(mem, "/data", rand.Reader)
+		d, err := Open(mem, "/data", rand.Reader, "")
 		require.NoError(t, err)
 		_, failed := d.FailureReason(0)
 		require.True(t, failed)
@@ -68,7 +68,7 @@ func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 		} else {
 			require.NoError(t, disk.WriteFile(mem, "test", path, content))
 		}
-		d, err = Open(mem.Kill(), "/data", rand.Reader)
+		d, err = Open(mem.Kill(), "/data", rand.Reader, "")
 		require.NoError(t, err)
 		_, failed = d.FailureReason(0)
 		require.Equal(t, replaced, failed)
@@ -78,7 +78,7 @@ func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 func TestGenerationStore_ReplacesUnreadableFile(t *testing.T) {
 	mem := newPopulatedDisk(t)
 	fsys := memdisk.NewFaulty(mem)
-	d, err := Open(fsys, "/data", rand.Reader)
+	d, err := Open(fsys, "/data", rand.Reader, "")
 	require.NoError(t, err)
 	generations, err := d.OpenGenerations()
 	require.NoError(t, err)

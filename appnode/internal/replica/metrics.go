@@ -77,7 +77,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"Retried writes served from the deduplication cache.")
 	m.barredOffers = m.counterVec("offers_barred_total",
 		"Requests with Redis commands that this primary has left to their proxy without trying them, by reason.",
-		"reason", barDisabled.String(), barNoStandby.String(), barRecentCrash.String())
+		"reason", string(protocol.DeclineDisabled), string(protocol.DeclineNoStandby), string(protocol.DeclineRecentCrash))
 	m.offerPanics = m.counter("offer_panics_total",
 		"Requests with Redis commands that this primary has left to their proxy after a bug.")
 	m.removals = m.counterVec("standby_removals_total",

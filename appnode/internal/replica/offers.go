@@ -33,16 +33,16 @@ func (p *primary) acceptsOffers() bool {
 		return false
 	}
 
-	bar := p.current.offerBar(core)
-	if bar != barNone {
-		p.opts.Metrics.barredOffers.WithLabelValues(bar.String()).Inc()
+	reason := p.current.offersDeclined(core).Reason
+	if reason != "" {
+		p.opts.Metrics.barredOffers.WithLabelValues(string(reason)).Inc()
 	}
-	return bar == barNone
+	return reason == ""
 }
 
 // bindOffers returns the call that runs w's offers, or nil if it has none or they must be declined.
-func (e *primaryEpoch) bindOffers(w *write, bar offerBar) store.Call {
-	if w.offers == nil || bar != barNone {
+func (e *primaryEpoch) bindOffers(w *write, acceptsOffers bool) store.Call {
+	if w.offers == nil || !acceptsOffers {
 		return nil
 	}
 

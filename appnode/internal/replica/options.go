@@ -56,7 +56,7 @@ type Options struct {
 	WallClock func() time.Time
 	Uptime    func() time.Duration
 
-	// CrashedAt is when the node last started after an unclean exit, by WallClock, or zero if it never has.
+	// CrashedAt is when the node last started after an unclean exit, by WallClock, or zero if it has not.
 	CrashedAt time.Time
 
 	// UsersVersion returns the version of the node's user list. It must not block.

@@ -30,7 +30,7 @@ type evaluatedWrite struct {
 func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
 	core := e.core.lock()
 	commit := e.records.publishedSeq(core) // Stored in each record, for the standbys and for recovery.
-	bar := e.offerBar(core)
+	acceptsOffers := e.offersDeclined(core).Reason == ""
 	core.unlock()
 
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.latest.Position().Seq}
@@ -94,7 +94,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		record := batchRecord
 		record.Position = next
 		record.Sender = w.sender
-		record.Call = e.bindOffers(w, bar)
+		record.Call = e.bindOffers(w, acceptsOffers)
 		eval, payload, err = e.execute(w, record, payload[:0])
 		if err != nil {
 			return nil, nil, fmt.Errorf("execute accepted transaction: %w", err)

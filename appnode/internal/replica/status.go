@@ -31,6 +31,7 @@ func (r *Replica) Status() protocol.MapReport {
 	if e := r.primary.current; e != nil {
 		s.DedupQuota = e.dedupWarnings.fullest(now)
 		s.MemoryFull = e.memoryFull(now)
+		s.OffersDeclined = e.offersDeclined(core)
 	}
 	view := r.published.view.Load()
 	s.Keys, s.Bytes = view.Len(), view.Bytes()

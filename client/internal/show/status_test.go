@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -226,4 +227,23 @@ func TestStatus_KeepsProxyAndClientsOnOneLine(t *testing.T) {
 	require.Equal(t, `Proxies on app1: analytics (0 clients), blog (0), chat (0), crm (0), forum (0), mail (0),
                  photos (0), shop (0), tickets (0), wiki (0)
 `, proxyBlock(c))
+}
+
+func TestStatus_ExplainsDeclinedOffers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		until := time.Now().Add(12 * time.Second).UnixMilli()
+		for declined, want := range map[protocol.OffersDeclined]string{
+			{Reason: protocol.DeclineDisabled}:                        "as long as offers-disabled is set.",
+			{Reason: protocol.DeclineRecentCrash, UntilUnixMS: until}: "for another 12s: app1 has crashed.",
+			{Reason: protocol.DeclineNoStandby, UntilUnixMS: until}:   "for up to 12s: app1 has just taken over, and has no standby.",
+		} {
+			c := healthyCluster("app", 3)
+			require.NotContains(t, status(t, c), "Redis writes")
+
+			c.Nodes[0].Maps[0].OffersDeclined = declined
+			text := strings.Join(strings.Fields(status(t, c)), " ")
+			require.Regexp(t, "^HEALTHY", text)
+			require.Contains(t, text, "Redis writes to map default run in the proxies, which is slower, "+want)
+		}
+	})
 }

@@ -3,7 +3,6 @@ package redis
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"strconv"
 	"testing"
 	"time"
@@ -12,67 +11,78 @@ import (
 
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
-// One machine's client keeps calling a command that crashes or hangs the primary. That costs one failover. The next primary
-// declines it, even once it has a standby again. The replica's unit tests check that it does so for ten minutes.
-func TestFaultyCommand_CausesOneFailover(t *testing.T) {
+// One machine's client keeps calling a command that crashes or hangs the primary. That costs each node one restart at most,
+// and no write. The replica's unit tests check that a node then declines offers for ten minutes.
+func TestFaultyCommand_RestartsEachNodeOnce(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 
 	for _, fault := range []string{"overflow", "loop"} {
-		t.Run(fault, func(t *testing.T) {
-			t.Parallel()
-			c := startWith(t, func(o *cluster.Options) {
-				o.Binaries.Appnode = testNodeBinary(t)
-				o.RespawnDelay = 100 * time.Millisecond
+		for name, test := range map[string]struct {
+			nodes          int
+			firstStaysDown bool
+		}{"partner returns": {2, false}, "partner stays down": {2, true}, "three nodes": {3, false}} {
+			t.Run(fault+", "+name, func(t *testing.T) {
+				t.Parallel()
+				c := startWith(t, func(o *cluster.Options) {
+					o.Binaries.Appnode = testNodeBinary(t)
+					o.Nodes = test.nodes
+				})
+				culprit, bystander := startNamedProxy(t, c, "web1"), startNamedProxy(t, c, "web2")
+				awaitOffer(t, culprit, ranOffers)
+				awaitOffer(t, bystander, ranOffers)
+				first := awaitMap(t, c, func(m wire.MapStatus) bool { return m.Serving }).Primary
+
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				results := make(chan error, 2)
+				for key, conn := range map[string]connection{fault: dial(t, culprit), "jobs": dial(t, bystander)} {
+					go func() { results <- keepPushing(ctx, conn, key) }()
+				}
+
+				restarts := superviseNodes(t, c, func(node string) bool { return node != first || !test.firstStaysDown })
+				require.NotEmpty(t, restarts)
+				for node, count := range restarts {
+					require.Equal(t, 1, count, node)
+				}
+
+				epoch := awaitMap(t, c, func(m wire.MapStatus) bool { return m.Serving }).Epoch
+				for range 2 {
+					awaitOffer(t, culprit, unavailableOffers)
+				}
+				stop()
+				require.NoError(t, <-results)
+				require.NoError(t, <-results)
+				require.Equal(t, epoch, awaitMap(t, c, func(m wire.MapStatus) bool { return m.Serving }).Epoch)
 			})
-			culprit, bystander := startNamedProxy(t, c, "web1"), startNamedProxy(t, c, "web2")
-			awaitOffer(t, culprit, ranOffers)
-			awaitOffer(t, bystander, ranOffers)
-			before := awaitMap(t, c, func(m wire.MapStatus) bool { return m.Serving })
-
-			ctx, stop := context.WithCancel(t.Context())
-			defer stop()
-			results := make(chan error, 2)
-			for key, conn := range map[string]connection{fault: dial(t, culprit), "jobs": dial(t, bystander)} {
-				go func() { results <- keepPushing(ctx, conn, key) }()
-			}
-
-			awaitMap(t, c, func(m wire.MapStatus) bool { return m.Epoch > before.Epoch })
-			if fault == "loop" {
-				killOnceStuck(t, c, before.Primary)
-			}
-			awaitMap(t, c, func(m wire.MapStatus) bool { return m.Serving && len(m.InSync) == 2 })
-			for range 2 { // The first may have been declined for lack of a standby.
-				awaitOffer(t, culprit, unavailableOffers)
-			}
-
-			stop()
-			require.NoError(t, <-results)
-			require.NoError(t, <-results)
-			after := awaitMap(t, c, func(m wire.MapStatus) bool { return m.Serving })
-			require.Equal(t, before.Epoch+1, after.Epoch)
-			require.NotEqual(t, before.Primary, after.Primary)
-		})
+		}
 	}
 }
 
-// killOnceStuck stands in for systemd's watchdog. A node cannot end a writer that loops, and only reports it.
-func killOnceStuck(t *testing.T, c *cluster.Cluster, node string) {
-	req, err := http.NewRequestWithContext(patientContext(t), http.MethodGet, c.URL(node)+"/livez", nil)
-	require.NoError(t, err)
+// superviseNodes restarts the nodes that exit and mayRestart, until the primary is one that declines offers after its crash. It
+// returns how often it has restarted each.
+func superviseNodes(t *testing.T, c *cluster.Cluster, mayRestart func(node string) bool) map[string]int {
+	restarts := map[string]int{}
+	for ctx := patientContext(t); ; time.Sleep(100 * time.Millisecond) {
+		require.NoError(t, ctx.Err(), "restarts: %v", restarts)
+		for _, node := range c.Nodes() {
+			if mayRestart(node) && c.Start(node) == nil { // It fails for a node that runs.
+				restarts[node]++
+			}
+		}
 
-	for status := http.StatusOK; status == http.StatusOK; time.Sleep(100 * time.Millisecond) {
-		res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
-		require.NoError(t, err)
-		require.NoError(t, res.Body.Close())
-		status = res.StatusCode
+		status, _ := c.Status(ctx) // The next one is soon enough.
+		for _, n := range status.Nodes {
+			if len(n.Maps) > 0 && n.Maps[0].OffersDeclined.Reason == protocol.DeclineRecentCrash {
+				return restarts
+			}
+		}
 	}
-
-	require.NoError(t, c.Kill(node))
 }
 
 // keepPushing appends to a new list until ctx is done. It returns an error unless each push is applied exactly once.

@@ -49,6 +49,7 @@ var testNode = mutant.Mutant{Rule: "test node", Edits: []mutant.Edit{
 	{File: evaluatorDir + "evaluator.go", Old: "c.latest = newRun(", New: `
 		if isVariant("mixed") && rand.IntN(2) == 0 { return c.Reject() }
 		c.latest = newRun(`},
+	{File: evaluatorDir + "runaway.go", Old: "maxCPUTime = 5 * time.Second", New: "maxCPUTime = time.Second"},
 	{File: evaluatorDir + "source.go", Old: "func (x *execution) load(key string) {", New: `
 		func (x *execution) load(key string) {
 			if key == "overflow" { x.load(key) }

@@ -26,9 +26,8 @@ type Promote struct {
 	Pinned     bool            `json:"pinned,omitempty"` // an operator chose the new primary
 	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, or its disk is full or
 	// failed.
-	PrimaryDegraded bool `json:"primary_degraded,omitempty"`
-	// PrimaryCrashed is set if the old primary may have crashed or hung.
-	PrimaryCrashed bool `json:"primary_crashed,omitzero"`
+	PrimaryDegraded bool                  `json:"primary_degraded,omitempty"`
+	PrimaryCrashed  protocol.RetiredField `json:"primary_crashed,omitzero"`
 
 	// The remaining fields are copied to the [HistoryEvent].
 	Cause  string `json:"cause,omitempty"`
@@ -69,9 +68,6 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	config.Pinned = p.Pinned
 	if p.PrimaryDegraded {
 		config.DegradedFailoverAt = at
-	}
-	if p.PrimaryCrashed {
-		config.CrashedAt = at
 	}
 	config.Primary = p.Primary
 	config.Down = slices.Clone(p.Down)
@@ -137,9 +133,6 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	config = config.Clone()
 	config.Epoch++
 	config.ForcedEpoch, config.Pinned = config.Epoch, true
-	if reg.FeatureLevel >= protocol.LevelRedisWrites { // Older log entries must still apply as they did.
-		config.CrashedAt = at
-	}
 	config.Primary = f.Primary
 	config.InSync = []protocol.UUID{u}
 	config.Leaving, config.Down = nil, nil

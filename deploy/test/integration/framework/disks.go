@@ -34,6 +34,7 @@ func (c Disks) PowerLoss(name string, rng *rand.Rand) {
 	c.Logs.LogAction(name + " loses power and unsynced data")
 	c.Net.PowerOff(c.HTTP.Host(name))
 	n := c.Nodes.ByName[name]
+	n.boots++
 	n.Mem = n.Mem.PowerLoss(rng)
 	_ = n.Stop() // the exit error of a crash is irrelevant
 	n.Disk = memdisk.NewFaulty(n.Mem)

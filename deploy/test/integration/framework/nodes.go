@@ -2,6 +2,7 @@ package framework
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +26,8 @@ type Node struct {
 	*Process
 	Mem  *memdisk.Disk
 	Disk *memdisk.Faulty
+
+	boots int // how often its machine has lost power
 }
 
 // Names returns the sorted names of all nodes, running or not.
@@ -53,6 +56,7 @@ func (c Nodes) startOn(n *Node, name, host string) {
 	o.SegmentBytes, o.SnapshotBytes = SegmentBytes, 4*SegmentBytes
 	o.Network, o.Log = c.Network.network(name, host), c.Logs.Logger()
 	o.WallClock, o.Uptime = c.Clock(host).wall, c.Clock(host).uptime
+	o.BootID = fmt.Sprint(host, " ", n.boots)
 	o.SharedMemory = c.Clock(host).memory
 	if c.Opts.Node != nil {
 		c.Opts.Node(name, &o)
@@ -79,10 +83,17 @@ func (c Nodes) Crash(name string) {
 	c.ByName[name].kill()
 }
 
+// Reboot is like [Nodes.Crash], but the node next starts in another boot of its machine.
+func (c Nodes) Reboot(name string) {
+	c.Crash(name)
+	c.ByName[name].boots++
+}
+
 // PowerOff kills a node without closing its connections, so its peers can only time out.
 func (c Nodes) PowerOff(name string) {
 	c.Logs.LogAction(name + " loses power")
 	c.Net.PowerOff(c.HTTP.Host(name))
+	c.ByName[name].boots++
 	c.ByName[name].kill()
 }
 

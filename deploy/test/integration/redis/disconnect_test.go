@@ -116,8 +116,8 @@ func losePrimaryDuringBurst(c *framework.Cluster, random *rand.Rand) {
 	case 1:
 		c.Freeze(primary)
 	default:
-		c.Nodes.Crash(standby)
-		c.Nodes.Crash(primary)
+		c.Nodes.Reboot(standby) // After a mere crash, they would decline offers for the rest of the run.
+		c.Nodes.Reboot(primary)
 	}
 
 	time.Sleep(1500 * time.Millisecond)

@@ -223,7 +223,7 @@ func injectRedisFault(c *framework.Cluster, proxies []framework.LocalProxy, rand
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + time.Duration(random.IntN(10_000))*time.Microsecond)))
 
 	faults := []func(){
-		func() { c.Nodes.Crash(victim) },
+		func() { c.Nodes.Reboot(victim) }, // After a mere crash, it would decline offers for the rest of the run.
 		func() { c.Nodes.PowerOff(victim) },
 		func() { c.Freeze(victim) },
 		func() { c.Net.CutBoth(primary, standby) },
@@ -236,6 +236,9 @@ func injectRedisFault(c *framework.Cluster, proxies []framework.LocalProxy, rand
 	c.Net.HealAll()
 	c.Revive(victim)
 	c.WaitMaps("both replicas are in sync", framework.FullyReplicated)
+	c.Eventually("the primary accepts offers", func() bool {
+		return c.NodeStatus(c.MapStatus().Primary).Maps[0].OffersDeclined.Reason == ""
+	})
 }
 
 // redisSeeds returns the number of seeds for a test with random faults. RunsVariable raises it.

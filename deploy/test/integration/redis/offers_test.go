@@ -37,7 +37,7 @@ type offerSimulation struct {
 }
 
 // Connections stream commands through every kind of fault, in random order. Each reply must be that of running the commands once
-// and in order. A run ends with a failover, because offers are then declined for ten minutes.
+// and in order. Offers are in flight before each fault.
 func TestOffers_RunOnceAndInOrder(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(testsize.Choose(t, 2, 12)) {
@@ -45,23 +45,24 @@ func TestOffers_RunOnceAndInOrder(t *testing.T) {
 			t.Parallel()
 			withOfferCluster(t, func(_ *testing.T, c offerCluster) {
 				s := offerSimulation{c, rand.New(rand.NewPCG(seed, 0)), startStreamLoad(c, seed, 4)}
-				s.run(seed)
+				s.run()
 			})
 		})
 	}
 }
 
-func (s offerSimulation) run(seed uint64) {
+func (s offerSimulation) run() {
 	faults := []func(){
 		s.loseResponses, s.loseResponses, s.loseRequests, s.delayRequests, s.delayRequests, s.declineRetries, s.rollBackBatch,
-		s.rollBackBatch, s.fillDisks, s.Admin.Switchover, s.forceDetour,
+		s.rollBackBatch, s.fillDisks, s.Admin.Switchover, s.forceDetour, s.recovered(s.deposePrimary), s.recovered(s.crashPrimary),
 	}
 	s.rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 
 	var ran, answered int // between the faults
-	for _, fault := range append(faults, []func(){s.deposePrimary, s.crashPrimary}[seed%2]) {
+	for _, fault := range faults {
 		ranBefore, answeredBefore := s.verdicts(offer.Complete), s.load.answered.Load()
 		s.sleep(20 * offerRoundTrip)
+		require.Greater(s.T, s.verdicts(offer.Complete), ranBefore, "no offer has run since the last fault")
 		ran += s.verdicts(offer.Complete) - ranBefore
 		answered += int(s.load.answered.Load() - answeredBefore)
 
@@ -82,6 +83,20 @@ func (s offerSimulation) run(seed uint64) {
 	require.Greater(s.T, ran, answered/3, "too few commands have run in sequences of offers")
 	for _, reason := range []offer.Reason{offer.BrokenSequence, offer.NeedsProxy, offer.Unavailable} {
 		require.Positive(s.T, s.verdicts(reason), reason)
+	}
+}
+
+// recovered returns a fault that replaces the primary, and then waits until the pair is in sync and accepts offers again.
+func (s offerSimulation) recovered(fault func()) func() {
+	return func() {
+		primary, _ := s.Roles()
+		fault()
+		s.sleep(20 * offerRoundTrip)
+
+		s.load.idle(2 * time.Second)
+		s.Revive(primary)
+		s.load.idle(5 * time.Second)
+		s.WaitMaps("both replicas are in sync", framework.FullyReplicated)
 	}
 }
 
@@ -145,7 +160,7 @@ func (s offerSimulation) fillDisks() {
 	})
 }
 
-// withFullDisk runs fault without the failover that it could cause, which would suspend offers for the rest of the run.
+// withFullDisk runs fault without the failover that it could cause, which would also discard the batch.
 func (s offerSimulation) withFullDisk(fault func()) {
 	s.Admin.PauseFailover(true)
 	s.load.mayReject.Store(true)
