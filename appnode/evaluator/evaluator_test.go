@@ -124,13 +124,32 @@ func TestSequence_TableIsBounded(t *testing.T) {
 	}
 }
 
+func TestRequest_DeclinesLargeReads(t *testing.T) {
+	p := newPrimary(t)
+	reason := func(o offer.Offer) string { return strings.Fields(p.send(o)[0])[0] }
+	for size, want := range map[int]string{maxReadBytes - 10: "complete", maxReadBytes + 1: "large_reply"} {
+		p.put(executor.PutOp("page", strings.Repeat("p", size), 0))
+		require.Equal(t, want, reason(newOffer(1, 1, "INCR n", "GET page")), size)
+	}
+
+	p.put(executor.PutOp("page", strings.Repeat("p", 20_000), 0))
+	require.Equal(t, "large_reply", reason(newOffer(1, 1, "GETEX page EX 60")))
+	require.Equal(t, "large_reply", reason(scriptOffer("redis.call('incr', 'n'); return redis.call('get', 'page')")))
+
+	// A queue returns each job once, whether or not it keeps the job's data.
+	p.send(newOffer(1, 1, "RPUSH q page"))
+	require.Equal(t, "complete", reason(scriptOffer("return redis.call('get', redis.call('rpoplpush', 'q', 'active'))")))
+	require.Equal(t, "complete", reason(newOffer(1, 1, "GETDEL page")))
+}
+
 func TestRequest_LimitsPunishNoBystander(t *testing.T) {
 	p := newPrimary(t)
 	p.put(executor.PutOp("half", strings.Repeat("h", offer.MaxVerdictBytes/2), 0), executor.PutOp("whole", strings.Repeat("w", offer.MaxVerdictBytes), 0))
+	p.put(executor.PutOp("other", strings.Repeat("o", offer.MaxVerdictBytes/2), 0))
 	push := newOffer(2, 1, "RPUSH q job")
 
 	require.Equal(t, []string{"needs_proxy", "complete 1"}, p.send(newOffer(1, 1, "GETDEL whole"), push))
-	require.Equal(t, []string{"request_full hhhhhhhhhhhhhhhhhhhh", "complete 2"}, p.send(newOffer(1, 1, "GET half", "GETDEL half"), push))
+	require.Equal(t, []string{"request_full hhhhhhhhhhhhhhhhhhhh", "complete 2"}, p.send(newOffer(1, 1, "GETDEL half", "GETDEL other"), push))
 	require.Equal(t, []string{"needs_proxy", "complete 3"}, p.send(newOffer(1, 1, "SETRANGE a 1048576 x"), push))
 	require.Equal(t, []string{"request_full 600001", "complete 4"}, p.send(newOffer(1, 1, "SETRANGE a 600000 x", "SETRANGE b 600000 x"), push))
 	require.Equal(t, []string{"over_budget", "request_full"}, p.send(scriptOffer("redis.call('del', 'q') while true do end"), push))
@@ -138,7 +157,7 @@ func TestRequest_LimitsPunishNoBystander(t *testing.T) {
 	costly := scriptOffer("for i = 1, 2e5 do end")
 	require.Equal(t, []string{"complete <nil>", "request_full"}, p.send(costly, costly))
 	require.Equal(t, []string{"over_budget"}, p.send(scriptOffer("redis.call('del', 'q') return #string.rep('x', 5e6)")))
-	require.Equal(t, []string{"complete 4 3"}, p.send(newOffer(1, 1, "LLEN q", "EXISTS half whole a b")))
+	require.Equal(t, []string{"complete 4 3"}, p.send(newOffer(1, 1, "LLEN q", "EXISTS other whole a b")))
 }
 
 func TestRequest_DeclinesOtherRelease(t *testing.T) {

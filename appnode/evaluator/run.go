@@ -23,6 +23,9 @@ const (
 	// maxProgramBytes limits a program's keys and intermediate results, and maxWriteBytes the writes of a request.
 	maxProgramBytes = 1 << 20
 	maxWriteBytes   = 1 << 20
+	// maxReadBytes is how much a reply may exceed what its program has written and removed. Verdicts are a part of the
+	// record, so reading a large value would otherwise write it to both disks.
+	maxReadBytes = 2 << 10
 	// maxSearches limits the comparisons for a request's patches to about 2 ms. Its remaining values are recorded whole.
 	maxSearches = 4000
 )
@@ -163,9 +166,10 @@ func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *o
 		return offer.MetIntent
 	}
 
-	writeBytes := int(max(0, x.Written))
+	writeBytes, freedBytes := int(max(0, x.Written)), 0
 	for _, access := range accesses {
 		writeBytes += access.Overhead()
+		freedBytes += int(access.Freed())
 	}
 	result.Change = executor.SizeChangeOf(accesses)
 	extended, ok := verdict.With(&result)
@@ -175,6 +179,8 @@ func (r *run) runProgram(encoded offer.Program, header *offer.Header, verdict *o
 	switch {
 	case !ok || writeBytes > maxWriteBytes || verdictBytes > offer.MaxVerdictBytes:
 		return offer.NeedsProxy
+	case !result.Pops && verdictBytes > writeBytes+freedBytes+maxReadBytes: // A job is returned only once.
+		return offer.LargeReply
 	case r.writeBytes+writeBytes > maxWriteBytes || r.verdictBytes+verdictBytes > offer.MaxVerdictBytes:
 		return offer.RequestFull
 	}

@@ -17,6 +17,7 @@ import (
 const (
 	lookupSteps      = 500
 	entrySteps       = 200 // of a listing
+	countSteps       = 20 * lookupSteps
 	rootBytesPerStep = 1
 )
 
@@ -117,14 +118,23 @@ func (x *execution) LoadPages(folder redisformat.Folder, refs []collection.Ref) 
 	return []*collection.Page{x.Pages.Add(id, entry.Value)}
 }
 
-// List implements [executor.Source]. It ignores the listing's limit, because only a proxy can keep a cursor.
+// List implements [executor.Source]. It leaves a listing of more than one page to the proxy, which remembers cursors.
 func (x *execution) List(l executor.Listing) (page executor.KeyPage) {
 	prefix, err := l.Prefix()
 	x.Abort(err)
 
+	examined := 0
 	list := func(key, end string) {
+		if l.OnlyCounts {
+			x.Spend(countSteps)
+			page.Count += x.reader.Count(key, end)
+			return
+		}
+
 		for e := range x.entries(key, end) {
-			if l.Selects(&e) {
+			if examined++; l.Limit > 0 && examined > l.Limit {
+				x.Abort(executor.ErrNeedsProxy)
+			} else if l.Selects(&e) {
 				page.Names = append(page.Names, l.Database.NameOf(e.Key))
 			}
 		}

@@ -16,6 +16,7 @@ import (
 
 	"understudy.example/client/proxy"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/understudy"
 	"understudy.example/pkg/understudy/understudytest"
@@ -118,7 +119,7 @@ func TestRun_ServesAllClientsOnOnePort(t *testing.T) {
 
 func TestRun_EvictsOnlyFromCache(t *testing.T) {
 	withFixture(t, func(t *testing.T, f fixture) {
-		_, err := f.cluster.Client().Update(t.Context(), map[string]*string{redisformat.CacheKey(1): new("1048576")})
+		_, err := f.cluster.Client().Update(collection.WithRawAccess(t.Context()), map[string]*string{redisformat.CacheKey(1): new("1048576")})
 		require.NoError(t, err)
 		call := func(database int, args string) string {
 			return f.redis(fmt.Sprintf(`EVAL "redis.call('SELECT', %d) return redis.call(%s)" 0`, database, args))

@@ -9,17 +9,19 @@ import (
 
 // This file encodes requests. See [Decoder].
 
-// optionsPrefix precedes the ID of a request with [Txn.Reserve] or [Txn.IsFirstAttempt], and is followed by a byte with
-// both.
+// optionsPrefix precedes the ID of a request with [Txn.Reserve], [Txn.IsFirstAttempt] or [Txn.WantsStatus], and is
+// followed by a byte with all three.
 const (
 	optionsPrefix   = "\x80"
 	bitFirstAttempt = 0x80
+	bitWantsStatus  = 0x40
 )
 
 // AppendTxn appends a transaction.
 func AppendTxn(b []byte, t *Txn) []byte {
 	b = binary.AppendUvarint(b, uint64(t.Map))
-	if options := byte(t.Reserve) | bitIf(t.IsFirstAttempt, bitFirstAttempt); options != 0 {
+	options := byte(t.Reserve) | bitIf(t.IsFirstAttempt, bitFirstAttempt) | bitIf(t.WantsStatus, bitWantsStatus)
+	if options != 0 {
 		b = append(append(b, optionsPrefix...), options)
 	}
 	return AppendBranches(AppendID(b, t.ID), t)
@@ -32,7 +34,8 @@ func (d *Decoder) Txn() *Txn {
 	if rest, hasOptions := strings.CutPrefix(d.rest, optionsPrefix); hasOptions {
 		d.rest = rest
 		options := d.Byte()
-		t.Reserve = ReserveShare(options &^ bitFirstAttempt)
+		t.Reserve = ReserveShare(options &^ (bitFirstAttempt | bitWantsStatus))
+		t.WantsStatus = options&bitWantsStatus != 0
 		t.IsFirstAttempt = options&bitFirstAttempt != 0
 	}
 	t.ID = d.ID()

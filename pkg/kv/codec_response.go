@@ -217,10 +217,14 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 // AppendResult appends a transaction response.
 func AppendResult(b []byte, r *TxnResult) []byte {
 	b = append(AppendHeader(b, &r.Header), bitIf(r.Duplicate, bitDuplicate)|byte(r.Level)<<levelShift)
-	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Replicas)), &r.Outcome)
+	b = AppendOutcome(binary.AppendUvarint(b, uint64(r.Replicas)), &r.Outcome)
+	if !r.WallClock.IsZero() { // Clients of 0.13.0 reject trailing bytes, but never ask for these.
+		b = binary.LittleEndian.AppendUint64(b, uint64(r.WallClock.UnixMicro()))
+	}
+	return b
 }
 
-// Result reads a transaction response.
+// Result reads a transaction response, which must end the message.
 func (d *Decoder) Result() *TxnResult {
 	r := &TxnResult{Header: d.Header()}
 	flags := d.Byte()
@@ -228,8 +232,14 @@ func (d *Decoder) Result() *TxnResult {
 	r.Level = uint32(flags >> levelShift)
 	r.Replicas = d.limit()
 	r.Outcome = d.Outcome()
+	if len(d.rest) == wallClockBytes {
+		r.WallClock = time.UnixMicro(int64(binary.LittleEndian.Uint64([]byte(d.next(wallClockBytes)))))
+	}
 	return r
 }
+
+// wallClockBytes is the encoded size of [TxnResult.WallClock].
+const wallClockBytes = 8
 
 // AppendEvent appends a watch event.
 func AppendEvent(b []byte, e *Event) []byte {

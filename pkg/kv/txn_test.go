@@ -98,7 +98,7 @@ func TestTxn_Check(t *testing.T) {
 		"backwards":                {Txn{Then: []Op{remove("b", "a")}}, `end "a" is before start "b"`},
 		"long end":                 {Txn{Then: []Op{remove("b", long+"kk")}}, "keys are limited to 8192 bytes"},
 		"condition":                {Txn{If: []Cond{{Key: ""}}}, "key is empty"},
-		"target":                   {Txn{If: []Cond{{Key: "a", Target: TargetUnchanged + 1}}}, "unknown condition"},
+		"target":                   {Txn{If: []Cond{{Key: "a", Target: TargetUnwritten + 1}}}, "unknown condition"},
 		"operator":                 {Txn{If: []Cond{{Key: "a", Operator: Greater + 1}}}, "unknown condition"},
 		"less without number":      {Txn{If: []Cond{{Key: "a", Operator: Less}}}, "exactly one number, got 0"},
 		"greater with two numbers": {Txn{If: []Cond{{Key: "a", Operator: Greater, Numbers: []uint64{1, 2}}}}, "exactly one number, got 2"},

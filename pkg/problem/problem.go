@@ -49,6 +49,7 @@ const (
 	LeaseNotFound      Code = "lease_not_found"     // the lease expired, was revoked or was never granted
 	LeaseExists        Code = "lease_exists"        // a lease with this ID already exists
 	OutOfMemory        Code = "out_of_memory"       // the map has reached its size or lease limit
+	WrongType          Code = "wrong_type"          // the value is a Redis collection or large string, which only Redis clients can use
 	SessionExpired     Code = "session_expired"     // the map can no longer deduplicate this write
 )
 
@@ -119,6 +120,7 @@ var meanings = map[Code]Meaning{
 	KeyNotFound:        {false, ExitRejected, "cannot keep the value or lease of a missing key"},
 	LeaseNotFound:      {false, ExitRejected, "lease not found"},
 	LeaseExists:        {false, ExitRejected, "lease already exists"},
+	WrongType:          {false, ExitRejected, "value is a Redis collection or large string"},
 	WouldLoseData:      {false, ExitRejected, "acknowledged writes could be lost"},
 	StaleVersion:       {false, ExitRejected, "state changed since it was read"},
 	WrongCluster:       {false, ExitRejected, "cluster ID mismatch"},

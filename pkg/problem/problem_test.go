@@ -13,7 +13,7 @@ var documented = []Code{
 	"bad_request", "not_updatable", "too_large", "precondition_failed", "id_reused", "session_expired",
 	"not_primary", "fenced", "no_primary", "no_leader", "too_few_replicas", "disk_full", "overloaded", "outcome_unknown", "request_expired",
 	"compacted", "future_revision", "key_not_found", "lease_not_found", "lease_exists", "would_lose_data", "stale_version", "wrong_cluster", "duplicate_node",
-	"stale_registry", "unauthenticated", "forbidden", "unsupported_version", "no_such_map", "expiring",
+	"stale_registry", "unauthenticated", "forbidden", "unsupported_version", "no_such_map", "expiring", "wrong_type",
 }
 
 func TestCodes_MatchDocumentation(t *testing.T) {

@@ -165,6 +165,12 @@ func (r *Reader) Range(key, end string) iter.Seq[kv.Entry] {
 	}
 }
 
+// Count returns the number of keys from key to end, including any that are due.
+func (r *Reader) Count(key, end string) int {
+	r.meter.Pace(r.state.countSteps(key, end))
+	return count(r.state.tree, key, end)
+}
+
 // Holds reports whether all the conditions hold, which must be valid and concern keys that have been read. The caller
 // must count the steps.
 func (r *Reader) Holds(conditions []kv.Cond) (_ bool, steps int64) {

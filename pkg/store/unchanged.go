@@ -12,16 +12,21 @@ import (
 // key for long.
 const maxSearchedChanges = maxSteps
 
-// findsDeletion reports whether one of the conditions with [kv.TargetUnchanged] fails because a key in its range may have
-// been deleted since its revision. The existing keys are left to [resolver.matches]. One pass over the history serves all
-// conditions, so that watching many keys does not multiply the work.
-func (r *resolver) findsDeletion(conditions []kv.Cond) (found bool) {
+// findsDeletion reports whether one of the conditions with [kv.TargetUnchanged] or [kv.TargetUnwritten] fails because a key
+// in its range may have been deleted since its revision. The existing keys are left to [resolver.matches].
+func (r *resolver) findsDeletion(conditions []kv.Cond) bool {
+	return r.findsDeletionFor(kv.TargetUnchanged, conditions) || r.findsDeletionFor(kv.TargetUnwritten, conditions)
+}
+
+// findsDeletionFor is [resolver.findsDeletion] for one target. One pass over the history serves all conditions, so that
+// watching many keys does not multiply the work.
+func (r *resolver) findsDeletionFor(target kv.Target, conditions []kv.Cond) (found bool) {
 	var keys map[string]kv.Revision
 	var ranges []*kv.Cond
 	oldest := kv.Revision(math.MaxUint64)
 	for i := range conditions {
 		c := &conditions[i]
-		if c.Target != kv.TargetUnchanged {
+		if c.Target != target {
 			continue
 		}
 
@@ -48,7 +53,7 @@ func (r *resolver) findsDeletion(conditions []kv.Cond) (found bool) {
 
 	r.history.descend(oldest, func(c change) bool {
 		steps := 1
-		if c.after.deleted() {
+		if c.after.deleted() && (target == kv.TargetUnchanged || !isAutomatic(c.after.unpack().Cause)) {
 			key, at := c.key(), c.revision()
 			since, isWatched := keys[key]
 			found = (isWatched && at > since) || slices.ContainsFunc(ranges, func(c *kv.Cond) bool {
@@ -63,6 +68,8 @@ func (r *resolver) findsDeletion(conditions []kv.Cond) (found bool) {
 	})
 	return found
 }
+
+func isAutomatic(cause kv.Cause) bool { return cause == kv.Expired || cause == kv.Evicted }
 
 // mayHaveCompactedDeletion reports whether a key in a range may have been deleted between a revision and the start of the
 // history.

@@ -21,6 +21,10 @@ func (r *Replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if t.Writes() {
 		return r.primary.write(ctx, t)
 	}
+	if t.WantsStatus {
+		return r.primaryStatus(ctx)
+	}
+
 	view, now, err := r.txnState(ctx, t)
 	if err != nil {
 		return nil, err
@@ -33,6 +37,27 @@ func (r *Replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, err
 	}
 	return &kv.TxnResult{Header: r.published.header(view), Outcome: out, Level: uint32(r.opts.Level())}, nil
+}
+
+// primaryStatus serves [kv.Txn.WantsStatus]. It is a linearizable read, so a deposed primary does not respond.
+func (r *Replica) primaryStatus(ctx context.Context) (*kv.TxnResult, error) {
+	view, err := r.primary.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	core := r.core.lock()
+	defer core.unlock()
+	if !core.Serving() {
+		return nil, core.notServingError()
+	}
+	return &kv.TxnResult{
+		Header:    r.published.header(view),
+		Succeeded: true,
+		Replicas:  core.Primary().MaximalSetSize(),
+		Level:     uint32(r.opts.Level()),
+		WallClock: r.opts.WallClock(),
+	}, nil
 }
 
 // txnState returns the state and the expiry clock for a read-only transaction. No key that t covers is due in that state.

@@ -12,7 +12,6 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/understudy"
 )
 
@@ -88,13 +87,8 @@ func (c *deleteCommand) Run(ctx context.Context, s framework.Session) error {
 // cause a partial deletion.
 func (c *deleteCommand) deletePrefix(ctx context.Context, s framework.Session) error {
 	op := kv.Op{Kind: kv.OpDelete, Key: c.key, End: kv.PrefixEnd(c.key)}
-	txn := kv.Txn{Then: []kv.Op{op}}
-	if err := collection.CheckWrites(&txn); err != nil {
-		return err
-	}
-
 	return s.WithMap(ctx, c.mapName, func(client *understudy.Client) error {
-		res, err := client.Txn(ctx, txn, c.idempotencyKey.Option())
+		res, err := client.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, c.idempotencyKey.Option())
 		if err != nil {
 			return WithRetryHint(err)
 		}

@@ -56,7 +56,7 @@ const MaxGetAttempts = 3
 func (c *getCommand) Run(ctx context.Context, s framework.Session) error {
 	return s.WithMap(ctx, c.mapName, func(client *understudy.Client) error {
 		for attempt := 1; ; attempt++ {
-			err := c.readAndPrint(ctx, s, client)
+			err := c.readAndPrint(collection.WithRawAccess(ctx), s, client)
 			if problem.CodeOf(err) != problem.Compacted || c.revision != 0 || attempt == MaxGetAttempts {
 				return err
 			}

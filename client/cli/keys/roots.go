@@ -23,6 +23,7 @@ const copyAdvice = "copy it with Redis's COPY, or restore it with understudy bac
 // The checks are part of the transaction. Reading first would race with a rename, and would make a retry send a different
 // request, which --idempotency-key forbids.
 func Commit(ctx context.Context, c *understudy.Client, t kv.Txn, idempotencyKey IdempotencyFlag) (*kv.TxnResult, error) {
+	ctx = collection.WithRawAccess(ctx)
 	assertions, err := rootAssertions(t.Then)
 	if err != nil {
 		return nil, err
@@ -141,7 +142,7 @@ func rootAssertions(ops []kv.Op) (assertions []assertion, _ error) {
 		switch c := decoded.Collection; {
 		case err != nil:
 			return nil, fmt.Errorf("the value for %s is an unreadable Redis collection: %w", kv.Quote(key), err)
-		case isRootOfOtherKey(key, value):
+		case collection.IsRootOfOtherKey(key, value):
 			return nil, problem.Errorf(problem.PreconditionFailed, "the value for %s is the root of another key's "+
 				"Redis collection, so nothing was changed: %s", kv.Quote(key), copyAdvice)
 		case c != nil && c.HasPages() && !includesPages(puts, key, c):
@@ -171,16 +172,6 @@ func parseOwnerRecord(key string) (_ collection.Scope, ok bool) {
 		}
 	}
 	return collection.Scope{}, false
-}
-
-// isRootOfOtherKey reports whether value is a root except for its checksum, which covers the key. Redis clients would get
-// its bytes as a string.
-func isRootOfOtherKey(key, value string) bool {
-	if len(value) < redisformat.HeaderBytes || redisformat.CollectionID(value) == "" || redisformat.IsRoot(key, value) {
-		return false
-	}
-	decoded, err := collection.Decode(key, collection.WithID(key, value, 0))
-	return err == nil && decoded.Collection != nil
 }
 
 // includesPages reports whether puts has the owner record and all pages of c, which is the value of key.

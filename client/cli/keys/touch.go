@@ -54,7 +54,7 @@ func (c *touchCommand) Run(ctx context.Context, s framework.Session) error {
 	}
 
 	return s.WithMap(ctx, c.mapName, func(client *understudy.Client) error {
-		e, err := client.Touch(ctx, c.key, c.ttl, c.idempotencyKey.Option())
+		e, err := client.Touch(collection.WithRawAccess(ctx), c.key, c.ttl, c.idempotencyKey.Option())
 		if err != nil {
 			return WithRetryHint(err)
 		}

@@ -60,6 +60,7 @@ var errBackupChanged = errors.New("the backup has changed since it was verified"
 // checked must be the result of [Check] for the same backup, because puts cannot be rolled back once the end of the file
 // reveals that it is corrupt, or that the map was cut short. Errors state what was changed.
 func (p PartialRestore) Run(ctx context.Context, open Opener, checked Contents) (Result, error) {
+	ctx = collection.WithRawAccess(ctx)
 	if !slices.ContainsFunc(checked.Maps, func(m Map) bool { return m.Name == p.From }) {
 		return Result{}, nothingRestored(problem.Errorf(problem.NotFound,
 			"the backup contains no complete map %s: use another backup, or select another map with --from", p.From))

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -20,6 +21,9 @@ const (
 	// costlyCallPause is how long a script or a bulk command is not offered after it has exceeded the primary's budget.
 	costlyCallPause = 10 * time.Second
 	maxCostlyCalls  = 1024
+	// largeReplyPause is how long similar programs are not offered after one has had a large reply. It is short, because
+	// they include those with small replies.
+	largeReplyPause = time.Second
 	// bulkArguments is the length from which a command is remembered. Shorter ones on the same key are still offered.
 	bulkArguments = 200
 )
@@ -28,11 +32,29 @@ const (
 type offerPolicy struct {
 	resume      atomic.Pointer[time.Time]     // nothing is offered before then
 	costlyCalls *lru.Cache[string, time.Time] // by [costKey], until when they are not offered
+
+	largeReplies *lru.Cache[programShape, time.Time] // likewise
+}
+
+// programShape identifies the programs that an application probably sends from one place, whatever their keys.
+type programShape struct {
+	first, last string // the command's name, or the script's hash
+	calls       int
+}
+
+func shapeOf(p *Program) programShape {
+	if len(p.Calls) == 0 {
+		return programShape{}
+	}
+
+	first, last := p.Calls[0].Command, p.Calls[len(p.Calls)-1].Command
+	return programShape{cmp.Or(first.ScriptHash, first.Name), cmp.Or(last.ScriptHash, last.Name), len(p.Calls)}
 }
 
 func newOfferPolicy() *offerPolicy {
 	calls, _ := lru.New[string, time.Time](maxCostlyCalls) // It fails only for an invalid size.
-	return &offerPolicy{costlyCalls: calls}
+	replies, _ := lru.New[programShape, time.Time](maxCostlyCalls)
+	return &offerPolicy{costlyCalls: calls, largeReplies: replies}
 }
 
 func (o *offerPolicy) pause(d time.Duration) { o.resume.Store(new(time.Now().Add(d))) }
@@ -46,6 +68,9 @@ func (o *offerPolicy) isPaused() bool {
 func (o *offerPolicy) onVerdict(reason offer.Reason, p *Program) {
 	if reason == offer.Unavailable || reason == offer.Panicked {
 		o.pause(unavailablePause)
+	}
+	if reason == offer.LargeReply {
+		o.largeReplies.Add(shapeOf(p), time.Now().Add(largeReplyPause))
 	}
 
 	// A transaction may have exceeded the budget only in total, and must not slow down the other calls of its scripts.
@@ -71,8 +96,15 @@ func costKey(c executor.Call) string {
 	return ""
 }
 
-// rejects reports whether the primary would most likely decline c.
-func (o *offerPolicy) rejects(c executor.Call) bool {
+// rejects reports whether the primary would most likely decline p.
+func (o *offerPolicy) rejects(p *Program) bool {
+	if until, isLarge := o.largeReplies.Peek(shapeOf(p)); isLarge && time.Now().Before(until) {
+		return true
+	}
+	return len(p.Calls) > rounds.MaxRoundKeys || slices.ContainsFunc(p.Calls, o.rejectsCall)
+}
+
+func (o *offerPolicy) rejectsCall(c executor.Call) bool {
 	if !c.Command.IsScript && c.Command.HasPlaceholders {
 		return true
 	}
@@ -98,8 +130,8 @@ func (e *Engine) offerable(programs []*Program) []*Program {
 	}
 
 	for i, p := range programs {
-		needsProxy := p.HasFailed() || p.offer.isDeclined || p.Tracer != nil || p.NeedsRounds()
-		if needsProxy || len(p.Calls) > rounds.MaxRoundKeys || slices.ContainsFunc(p.Calls, e.offers.rejects) {
+		needsProxy := p.HasFailed() || p.offer.isDeclined || p.Tracer != nil || p.NotesUndeclared || p.NeedsRounds()
+		if needsProxy || e.offers.rejects(p) {
 			return programs[:i]
 		}
 	}

@@ -236,3 +236,25 @@ func TestListing_IsAtomicWithWrites(t *testing.T) {
 		}
 	})
 }
+
+// Only the first read of a large value is offered in vain, and no verdict contains it.
+func TestOffers_LeaveLargeReadsToProxy(t *testing.T) {
+	redistest.RunOn(t, redistest.InPrimary, func(f *redistest.Fixture) {
+		c, value := f.Connect(), redistest.Blob(20_000)
+		c.RunWith(value, "SET session @ => OK")
+		read := func() {
+			require.Equal(f.T, `OK; QUEUED; QUEUED; ["`+value+`" 1]`, c.Do("MULTI", "GET session", "EXPIRE session 60", "EXEC"))
+		}
+
+		read()
+		read()
+		c.Run("RPUSH jobs a => 1")
+		require.Equal(f.T, map[offer.Reason]int{offer.LargeReply: 1, offer.Complete: 1}, f.TakeVerdicts())
+
+		time.Sleep(time.Second)
+		value = "small"
+		c.Run("SET session small => OK")
+		read()
+		require.Equal(f.T, map[offer.Reason]int{offer.Complete: 1}, f.TakeVerdicts())
+	})
+}

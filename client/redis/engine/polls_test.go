@@ -4,9 +4,11 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -105,12 +107,61 @@ func TestPolls_CommitThreeTimesPerMinute(t *testing.T) {
 			workers.Go(func() {
 				for end := time.Now().Add(minutes * time.Minute); time.Now().Before(end); {
 					worker.Run("XREADGROUP GROUP g w BLOCK 1000 STREAMS s > => nil")
-					requireIdleBelow(worker, executor.SeenInterval+2*time.Second)
+					requireIdleBelow(worker, 2*time.Second)
 				}
 			})
 		}
 		workers.Wait()
 		require.LessOrEqual(f.T, int(mapRevision(f)-before), 3*minutes)
+	})
+}
+
+// A supervisor removes the consumers that have been idle for a few seconds.
+func TestPolls_NeverLookDead(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		worker, supervisor := addIdleConsumer(f), f.AddProxy(0).Connect()
+		for poll := range 300 {
+			if poll%130 == 0 {
+				worker.Do(fmt.Sprintf("XADD s %d-1 f v", poll+1), emptyPoll, fmt.Sprintf("XACK s g %d-1", poll+1))
+			}
+			worker.Do(emptyPoll)
+			time.Sleep(200 * time.Millisecond)
+			requireIdleBelow(supervisor, 1500*time.Millisecond)
+		}
+
+		time.Sleep(time.Minute)
+		idle, _ := timesOfConsumer(supervisor)
+		require.GreaterOrEqual(f.T, idle, time.Minute-executor.SeenInterval)
+
+		// A consumer that has died with a job has its exact time.
+		worker.Do("XADD s 1000-1 f v", emptyPoll, "XACK s g 1000-1")
+		time.Sleep(3 * time.Second)
+		idle, _ = timesOfConsumer(supervisor)
+		require.InDelta(f.T, 3*time.Second, idle, float64(time.Millisecond))
+	})
+}
+
+// The update of a consumer keeps conflicting with a producer, and so places an intent. The check after each test then finds
+// any renewal that outlives it.
+func TestPolls_ReleaseTheirIntents(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		c := addIdleConsumer(f)
+		producer := f.AddProxy(0).Connect()
+
+		var conflicts, intents atomic.Int64
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
+			if strings.Contains(string(kv.AppendOps(nil, append(slices.Clone(t.Then), t.Else...))), redisformat.IntentsOf("s")) {
+				intents.Add(1)
+			}
+			if t.Writes() && conflicts.Add(1) <= 2 {
+				producer.Do("XADD s * f v")
+			}
+			return nil
+		})
+
+		c.Do("XAUTOCLAIM s g w 0 0")
+		time.Sleep(time.Second)
+		require.Positive(f.T, intents.Load())
 	})
 }
 

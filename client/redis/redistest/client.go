@@ -37,7 +37,7 @@ func (p *Proxy) ConnectAs(peer access.Peer, admitErr error) *Client {
 func (p *Proxy) ConnectAdmitted(peer access.Peer, admit func(context.Context) error) *Client {
 	near, far := net.Pipe()
 	p.T.Cleanup(func() { _ = near.Close() })
-	go p.Server.ServeConn(access.WithPeer(p.T.Context(), peer), far, admit)
+	p.start(func() { p.Server.ServeConn(access.WithPeer(p.T.Context(), peer), far, admit) })
 	return &Client{p.T, near, bufio.NewReader(near)}
 }
 

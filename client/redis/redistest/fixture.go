@@ -6,6 +6,7 @@ package redistest
 
 import (
 	"context"
+	"crypto/rand"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/evaluator"
@@ -44,6 +46,8 @@ type Fixture struct {
 	Map     *fakemap.Map
 	Primary *Primary // nil if its proxies make no offers
 	*Proxy
+
+	proxies []*Proxy // all that it has started
 }
 
 // Proxy is a server and its link to the cluster. It is safe for concurrent use.
@@ -54,6 +58,9 @@ type Proxy struct {
 	Server server.Endpoint
 
 	Commands, FailedCommands, Evictions atomic.Int64
+
+	label     string // of its goroutines in profiles
+	stopPolls func()
 
 	mu         sync.Mutex // guards the fields below
 	rejections []string
@@ -88,6 +95,7 @@ func New(t *testing.T) *Fixture { return NewOn(t, InProxy) }
 // NewOn is like [New] for any path.
 func NewOn(t *testing.T, path Path) *Fixture {
 	f := &Fixture{T: t, Map: fakemap.New("app1")}
+	t.Cleanup(f.close) // It runs after all clients have been closed.
 	if path != InProxy {
 		f.Primary = newPrimary(f, path)
 	}
@@ -110,7 +118,7 @@ func (f *Fixture) AddProxy(latency time.Duration) *Proxy {
 }
 
 func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy {
-	p := &Proxy{Link: newLink(f.Map, latency), T: f.T}
+	p := &Proxy{Link: newLink(f.Map, latency), T: f.T, label: rand.Text()}
 
 	o := p.defaultOptions(f.Map)
 	if f.Primary != nil {
@@ -124,15 +132,32 @@ func (f *Fixture) newProxy(latency time.Duration, change func(*Options)) *Proxy 
 	o.Server.Engine = p.Engine
 	p.Server = server.Endpoint{Server: server.New(o.Server), Users: access.SharedPassword(Password)}
 
-	var background sync.WaitGroup
-	background.Go(func() { p.Engine.RecordPolls(f.T.Context()) })
-
-	f.T.Cleanup(func() {
-		background.Wait()
-		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
-		require.NotContains(f.T, p.Log(), `"leak":`)
+	ctx, stop := context.WithCancel(context.Background())
+	stopped := make(chan struct{})
+	p.start(func() {
+		defer close(stopped)
+		p.Engine.RecordPolls(ctx)
 	})
+	p.stopPolls = func() {
+		stop()
+		<-stopped
+	}
+
+	f.proxies = append(f.proxies, p)
 	return p
+}
+
+// close checks that the proxies become idle, and stops them.
+func (f *Fixture) close() {
+	if !f.T.Failed() {
+		f.checkIdle()
+	}
+
+	for _, p := range f.proxies {
+		p.stopPolls()
+		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
+		assert.NotContains(f.T, p.Log(), `"leak":`)
+	}
 }
 
 func (p *Proxy) defaultOptions(m *fakemap.Map) Options {

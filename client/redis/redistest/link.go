@@ -43,6 +43,13 @@ func (l *Link) current() linkSettings {
 	return l.settings
 }
 
+// reset ends all faults and delays.
+func (l *Link) reset(service kv.Service) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.settings = linkSettings{backend: service}
+}
+
 // SetBackend sends transactions and range reads to service, which usually wraps the map.
 func (l *Link) SetBackend(service kv.Service) {
 	l.mu.Lock()
@@ -101,6 +108,10 @@ func (l *Link) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := l.awaitPrimary(ctx); err != nil {
 		return nil, err
 	}
+	if t.WantsStatus { // It belongs to no command, so tests neither count nor intercept it.
+		return l.current().backend.Txn(ctx, t)
+	}
+
 	switch {
 	case t.IsCall(): // Only its result tells.
 	case t.Writes():

@@ -286,13 +286,10 @@ func appendUnchanged(conditions []kv.Cond, i *executor.Item, snapshot kv.Revisio
 	return conditions
 }
 
-// addDeletedItem is like [round.addItem] for a key that was only deleted, under the write lock. No other Redis client can
-// have deleted it, so if it is gone, it has expired or been evicted. That is no conflict, because among thousands of cached
-// keys it happens to some in every run.
+// addDeletedItem is like [round.addItem] for a key that was only deleted, under the write lock. It is no conflict if the key
+// has expired or been evicted, because among thousands of cached keys that happens to some in every run.
 func (r *round) addDeletedItem(t *kv.Txn, it *executor.Item) {
-	if !it.Stored.IsPartial { // The commit also deletes the pages of the value that was read.
-		t.If = append(t.If, r.snapshot.hasNoPuts(it.Key, ""))
-	}
+	t.If = append(t.If, r.snapshot.isUnwritten(it.Key, ""))
 	t.Then = it.AppendWrite(t.Then, "")
 }
 

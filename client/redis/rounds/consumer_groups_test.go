@@ -140,9 +140,12 @@ func TestGroups_LimitAndShareEntries(t *testing.T) {
 		c.AddJobs("empty", 0, 0)
 		require.Equal(f.T, 10_000, countJobs(c.Do("XREADGROUP GROUP g w STREAMS s >")))
 
-		for _, positions := range []string{"> > >", "0 0 0"} {
-			first, second, _ := strings.Cut(c.Do("XREADGROUP GROUP g w STREAMS s empty t "+positions), `"t"`)
-			require.Equal(f.T, []int{5000, 5000}, []int{countJobs(first), countJobs(second)})
+		for _, read := range []struct {
+			positions string
+			jobs      []int
+		}{{"> > >", []int{5000, 5000}}, {"0 0 0", []int{15_000, 5000}}} {
+			first, second, _ := strings.Cut(c.Do("XREADGROUP GROUP g w STREAMS s empty t "+read.positions), `"t"`)
+			require.Equal(f.T, read.jobs, []int{countJobs(first), countJobs(second)})
 		}
 		for count, cursor := range map[int]int{9999: 10_000, 10_000: 10_001, 10_001: 10_001} {
 			c.Run(fmt.Sprintf(`XAUTOCLAIM s g w 0 0 COUNT %d JUSTID => ["0-%d"...`, count, cursor))
@@ -163,7 +166,7 @@ func TestGroups_LimitAndShareBytes(t *testing.T) {
 		}{
 			{"XREADGROUP GROUP g w STREAMS s >", 8},
 			{"XREADGROUP GROUP g w STREAMS s t > >", 2 + 1},
-			{"XREADGROUP GROUP g w STREAMS s t 0 0", 2 + 1},
+			{"XREADGROUP GROUP g w STREAMS s t 0 0", 10 + 1},
 			{`EVAL "return redis.call(unpack(ARGV))" 0 XREADGROUP GROUP g w STREAMS t >`, 1},
 			{"XCLAIM t g w 0 0-1 0-2", 2},
 			{"MULTI;XAUTOCLAIM s g w 0 0;XAUTOCLAIM s g w 0 0;XAUTOCLAIM s g w 0 0;EXEC", 8 + 1 + 1},
@@ -186,7 +189,8 @@ func TestGroups_DeliverLargestEntries(t *testing.T) {
 			XADD t 1 f @ => "1-0"
 			XREADGROUP GROUP g w STREAMS s t > > => [["s" [["1-0" ["f" @]]]]]
 			XREADGROUP GROUP g w STREAMS small t > > => [["small"...
-			XREADGROUP GROUP g w STREAMS s t 0 0 => [["s" [["1-0" ["f" @]]]]]
+			XREADGROUP GROUP g w STREAMS s t 0 0 => -LIMIT...
+			XREADGROUP GROUP g w STREAMS s 0 => [["s" [["1-0" ["f" @]]]]]
 			XREADGROUP GROUP g w STREAMS s t 1 0 => [["s" []] ["t" [["1-0" ["f" @]]]]]
 			XCLAIM s g other 0 1 => [["1-0" ["f" @]]]
 			XAUTOCLAIM s g w 0 0 => ["0-0" [["1-0" ["f" @]]] []]
@@ -210,6 +214,26 @@ func TestGroups_LimitNames(t *testing.T) {
 				XGROUP CREATE s @ 0 => OK
 				XREADGROUP GROUP @ @ STREAMS s > => [["s" [["0-1" ["f" "a"]]]]]`)
 		}
+	})
+}
+
+// A short page tells a worker that it has recovered all its entries.
+func TestGroups_RereadAllPendingEntriesOrFail(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		deliver := func(key string) {
+			c.AddJobs(key, 10, 1_000_000)
+			c.Do("XREADGROUP GROUP g w STREAMS "+key+" >", "XREADGROUP GROUP g w STREAMS "+key+" >")
+		}
+
+		deliver("s")
+		for options, want := range map[string]int{"": 10, "COUNT 9": 9, "COUNT 100": 10} {
+			require.Equal(f.T, want, countJobs(c.Do("XREADGROUP GROUP g w "+options+" STREAMS s 0")), options)
+		}
+
+		deliver("t")
+		c.Run("XREADGROUP GROUP g w STREAMS s t 0 0 => -LIMIT...")
 	})
 }
 

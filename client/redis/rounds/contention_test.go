@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
+	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
@@ -250,4 +251,32 @@ func TestContention_KeepsTurnDuringTransfers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A round hangs while it renews an intent. Other proxies must not wait for it forever.
+func TestContention_EndsIntentsOfRoundThatHangs(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		other := f.AddProxy(0).Connect()
+		release := make(chan struct{})
+		defer close(release)
+
+		var commits atomic.Int64
+		f.Intercept(func(_ context.Context, t *kv.Txn) error {
+			isRenewal := len(t.If) == 0 && t.Writes() && t.Then[0].Kind == kv.OpTxn && len(t.Then[0].Txn.Else) == 0
+			switch {
+			case isRenewal:
+			case t.Writes() && commits.Add(1) == 1:
+				other.Do("RPUSH jobs first")
+			case commits.Load() > 0:
+				<-release
+			}
+			return nil
+		})
+		f.Connect().Send("RPUSH jobs stuck\r\n")
+		time.Sleep(time.Second)
+
+		start := time.Now()
+		other.Run("RPUSH jobs second => 2")
+		require.InDelta(f.T, rounds.MaxRenewalTime, time.Since(start), float64(2*rounds.LockTTL))
+	})
 }

@@ -43,7 +43,7 @@ func (r *round) newExecution(p *Program) *execution {
 	}
 	o := executor.Options{
 		Source:            x,
-		Now:               r.runner.clock.Next(time.Now),
+		Now:               r.runner.clock.Next(r.env.Now),
 		Limits:            limits,
 		IsMapFull:         r.isMapFull,
 		AllowsBlindWrites: !r.isLarge && !p.isWide(),

@@ -17,6 +17,7 @@ const (
 	MaxRoundWrites    = maxRoundWrites
 	MaxRanges         = maxRanges
 	RetryDelay        = retryDelay
+	MaxRenewalTime    = maxRenewalTime
 	IntentTTL         = intentTTL
 	DefaultMaxSteps   = defaultMaxSteps
 )

@@ -2,6 +2,7 @@ package rounds
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"fmt"
 	"slices"
@@ -32,6 +33,8 @@ const (
 	maxIntentTTL = 3 * time.Second
 	// renewalInterval is how often a long round renews its intents.
 	renewalInterval = 500 * time.Millisecond
+	// maxRenewalTime ends the renewals of a round that hangs, which would otherwise block its keys on all proxies forever.
+	maxRenewalTime = time.Minute
 	// maxBatchIntents limits the intents of one batch, and maxListedIntents those that a round knows of. Any
 	// others show only as conflicts.
 	maxBatchIntents  = 16
@@ -248,9 +251,9 @@ func (r *intents) appendPuts(ops []kv.Op, b *batch) []kv.Op {
 	return ops
 }
 
-// renewIntents keeps the intents of the round's batches alive until it ends. A long command, a read in parts or a
+// renewIntents keeps the intents of the round's batches alive until stop is called. A long command, a read in parts or a
 // large commit can take longer than any TTL that others should wait out, and would then have the same conflict forever.
-func (r *round) renewIntents() {
+func (r *round) renewIntents() (stop func()) {
 	var touches []kv.Op
 	for _, b := range r.chosen {
 		if !b.retry.MayPlaceIntents() {
@@ -263,17 +266,18 @@ func (r *round) renewIntents() {
 		}
 	}
 	if len(touches) == 0 {
-		return
+		return func() {}
 	}
 
 	// The first renewal must come within the shortest TTL that they can have got.
 	first := min(intentTTLFor(r.roundTime)/2, renewalInterval)
+	ctx, stop := context.WithTimeout(routing.WithWantedFunc(r.ctx, nil), maxRenewalTime)
 	r.runner.running.Go(func() {
-		ctx := routing.WithWantedFunc(r.ctx, nil)
 		for pause := first; wake.Sleep(ctx, pause) == nil; pause = renewalInterval {
 			_, _ = r.env.Txn(ctx, &kv.Txn{Map: r.mapID, Then: touches}) // At worst, the program has another conflict.
 		}
 	})
+	return stop
 }
 
 // appendReleases appends the operations that delete b's intents.

@@ -12,9 +12,6 @@ import (
 	"understudy.example/pkg/redis/resp"
 )
 
-// minProgramScanCount saves the round trips of a script that scans a few keys at a time. COUNT is only a hint.
-const minProgramScanCount = 1000
-
 // maxKeyPageBytes ends a listing with a limit early if its names are long, so that one command can read or delete them all.
 const maxKeyPageBytes = 1 << 20
 
@@ -42,9 +39,6 @@ func (x *execution) List(request executor.Listing) (page executor.KeyPage) {
 	if r.snapshot.isPinned { // The names must agree with the values that the program reads.
 		l.revision = r.Revision
 	}
-	if l.Limit > 0 {
-		l.Limit = max(l.Limit, minProgramScanCount)
-	}
 
 	examined, longestRead := 0, x.longestRead
 	x.readLate(func() error {
@@ -60,6 +54,9 @@ func (x *execution) List(request executor.Listing) (page executor.KeyPage) {
 
 	prefix := l.Database.KeyPrefix()
 	if x.program.isWide() { // It reads whole prefixes, and keeps no items for the keys that it has deleted.
+		if l.OnlyCounts {
+			page.Count -= r.countDeletedInIndex(l.Database)
+		}
 		page.Names = slices.DeleteFunc(page.Names, func(name string) bool {
 			return r.Items[prefix+name] == nil && r.index.isDeleted(prefix+name)
 		})
@@ -72,6 +69,18 @@ func (x *execution) List(request executor.Listing) (page executor.KeyPage) {
 		}
 	}
 	return page
+}
+
+// countDeletedInIndex returns how many keys of db a wide program has deleted without keeping their items.
+func (r *round) countDeletedInIndex(db executor.Database) (count int) {
+	for _, leaf := range r.index.leaves {
+		for _, e := range leaf.entries {
+			if e.isDeleted && r.Items[e.key] == nil && executor.DatabaseOf(e.key) == db {
+				count++
+			}
+		}
+	}
+	return count
 }
 
 // expect prepares for the use of a listed key. Scripts mostly list keys in order to delete them, which then needs no
@@ -98,17 +107,31 @@ func (r *Runner) List(ctx context.Context, id kv.MapID, l executor.Listing) (_ e
 
 // list returns the matching names at one revision, and how many keys it has examined.
 func (r *Runner) list(ctx context.Context, id kv.MapID, l listing, turn *bulkTurn) (
-	result executor.KeyPage, examined int, _ error,
+	result executor.KeyPage, examined int, err error,
 ) {
+	if l.OnlyCounts {
+		result.Count, err = r.count(ctx, id, l)
+		return result, 0, err
+	}
+
 	prefix, err := l.Prefix()
 	if err != nil {
 		return executor.KeyPage{}, 0, err
 	}
-	request := kv.RangeRequest{Map: id, Key: max(prefix, l.Start), End: kv.PrefixEnd(prefix), Limit: l.Limit, At: l.revision}
+	request := kv.RangeRequest{Map: id, Key: max(prefix, l.Start), End: kv.PrefixEnd(prefix), At: l.revision}
 	request.KeysOnly = l.TypeName == nil
 
 	bytes := 0
-	for kv.Covers(prefix, request.End, request.Key) {
+	for more := true; more && result.Next == "" && kv.Covers(prefix, request.End, request.Key); {
+		if bytes > kv.MaxRead {
+			if err := turn.take(ctx); err != nil {
+				return executor.KeyPage{}, 0, err
+			}
+		}
+
+		if l.Limit > 0 {
+			request.Limit = l.Limit - examined + 1 // The cursor names the key that follows.
+		}
 		page, err := r.env.Range(ctx, new(request))
 		if err != nil {
 			return executor.KeyPage{}, 0, err
@@ -119,38 +142,64 @@ func (r *Runner) list(ctx context.Context, id kv.MapID, l listing, turn *bulkTur
 				request.Key = kv.PrefixEnd(redisformat.ReservedPrefix)
 				continue
 			}
+			if l.Limit > 0 && (examined == l.Limit || bytes >= maxKeyPageBytes) {
+				result.Next = strings.Clone(entry.Key)
+				break
+			}
+
 			if l.Selects(entry) {
 				name := l.Database.NameOf(entry.Key)
 				result.Names = append(result.Names, strings.Clone(name)) // The original would pin the page.
 				bytes += resp.ElementBytes + len(name)
 			}
+			examined++
 			request.Key = kv.After(entry.Key)
 		}
 		page.Close()
-		examined += len(page.Entries)
+
 		if l.spend != nil && !l.spend(page.Size()) {
 			return executor.KeyPage{}, 0, nil
 		}
-
-		switch {
-		case bytes > r.env.Limits.Value:
+		if bytes > r.env.Limits.Value {
 			return executor.KeyPage{}, 0, ErrTooManyMatches
-		case !page.More:
-			return result, examined, nil
-		case request.Limit == len(page.Entries), l.Limit > 0 && bytes >= maxKeyPageBytes:
-			result.Next = request.Key
-			return result, examined, nil
 		}
 
-		if bytes > kv.MaxRead {
-			if err := turn.take(ctx); err != nil {
-				return executor.KeyPage{}, 0, err
-			}
-		}
-
-		request.Limit = max(0, request.Limit-len(page.Entries))
+		more = page.More
 		request.At = cmp.Or(request.At, page.Revision)
 		request.Node = page.Node
 	}
 	return result, examined, nil
+}
+
+// count returns the number of keys in a listing's database.
+func (r *Runner) count(ctx context.Context, id kv.MapID, l listing) (int, error) {
+	prefixes := []string{l.Database.KeyPrefix()}
+	if l.Database == 0 { // Its prefix also covers the internal keys, and the other databases.
+		prefixes = append(prefixes, redisformat.ReservedPrefix)
+	}
+
+	if l.revision == 0 {
+		t := &kv.Txn{Map: id, AllowReadLease: l.spend == nil && !r.env.StrictReads}
+		for _, prefix := range prefixes {
+			t.Then = append(t.Then, kv.Op{Kind: kv.OpRange, Key: prefix, End: kv.PrefixEnd(prefix), Limit: 1})
+		}
+		res, err := r.env.Read(ctx, t)
+		if err != nil {
+			return 0, err
+		}
+		return res.Op(0).Count - res.Op(1).Count, nil
+	}
+
+	// A transaction cannot read the past.
+	var counts [2]int
+	for i, prefix := range prefixes {
+		request := kv.RangeRequest{Map: id, Key: prefix, End: kv.PrefixEnd(prefix), At: l.revision, Limit: 1, KeysOnly: true}
+		page, err := r.env.Range(ctx, &request)
+		if err != nil {
+			return 0, err
+		}
+		counts[i] = page.Count
+		page.Close()
+	}
+	return counts[0] - counts[1], nil
 }

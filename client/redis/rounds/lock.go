@@ -44,6 +44,7 @@ type writeLock struct {
 	mapClient
 	revision    kv.Revision
 	deadline    time.Time
+	stop        func()      // ends the renewals
 	hasEnded    atomic.Bool // it is no longer renewed, so work under it is pointless
 	hasTimedOut atomic.Bool // it has ended because the round's own work took [maxLockTime]
 	isReleased  bool        // by the round's commit
@@ -86,15 +87,15 @@ func (c mapClient) tryLock() (*writeLock, error) {
 	}
 
 	l := &writeLock{mapClient: c, revision: res.Revision, deadline: time.Now().Add(maxLockTime)}
-	c.runner.running.Go(l.renew)
+	ctx, stop := context.WithDeadline(routing.WithWantedFunc(c.ctx, nil), l.deadline)
+	l.stop = stop
+	c.runner.running.Go(func() { l.renew(ctx) })
 	return l, nil
 }
 
-// renew runs until the round ends, the lock is lost, or its time is up.
-func (l *writeLock) renew() {
+// renew runs until ctx is done or the lock is lost.
+func (l *writeLock) renew(ctx context.Context) {
 	defer l.hasEnded.Store(true)
-	ctx, cancel := context.WithDeadline(routing.WithWantedFunc(l.ctx, nil), l.deadline)
-	defer cancel()
 
 	extend := executor.TouchOp(redisformat.LockKey, lockTTL.Milliseconds())
 	touch := &kv.Txn{Map: l.mapID, If: []kv.Cond{l.isHeld()}, Then: []kv.Op{extend}}
@@ -115,6 +116,7 @@ func (l *writeLock) renew() {
 
 // unlock releases the lock unless the commit has.
 func (l *writeLock) unlock() {
+	l.stop()
 	if l.isReleased {
 		return
 	}

@@ -3,7 +3,9 @@ package rounds_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	"understudy.example/client/redis/rounds"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/testkit/testsize"
@@ -104,13 +107,13 @@ func TestWriteLock_IsRenewedUntilCommit(t *testing.T) {
 	})
 }
 
-// loseKeys deletes two of the keys before every commit, as expiry and eviction do in a busy cache. It counts the
+// loseKeys evicts two of the keys before every commit, as happens in a busy cache. It counts the
 // commits from the first one under the lock.
 func loseKeys(f *redistest.Fixture, keys []string) (commits *int) {
 	commits = new(int)
 	f.Intercept(func(_ context.Context, t *kv.Txn) error {
 		if t.Writes() && len(t.If)+len(t.Then) > 3 && len(keys) > 0 {
-			f.Write(executor.OpsFor(kv.OpDelete, keys[:2])...)
+			f.Write(executor.OpsFor(kv.OpDelete, []string{redisformat.EvictionKey, keys[0], keys[1]})...)
 			keys = keys[2:]
 			if isLocked(f) || *commits > 0 {
 				*commits++
@@ -141,7 +144,7 @@ func TestWriteLock_DeletesKeysThatKeepExpiring(t *testing.T) {
 	}
 }
 
-func TestWriteLock_ValidatesDeletedKeyOnlyIfUsed(t *testing.T) {
+func TestWriteLock_ValidatesEvictedKeyOnlyIfUsed(t *testing.T) {
 	testsize.FullOnly(t)
 	const (
 		deletion = `EVAL "` + widen + `return redis.call('del', 'k')" 1 k`
@@ -152,7 +155,8 @@ func TestWriteLock_ValidatesDeletedKeyOnlyIfUsed(t *testing.T) {
 		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 			f.Configure(func(o *redistest.Options) { o.Engine.Geometry = collection.TinyGeometry })
 			c := f.Connect()
-			beforeWideCommit(f, func(int) { f.Write(kv.Op{Kind: kv.OpDelete, Key: "k"}) })
+			removed := []string{redisformat.EvictionKey, "k"}
+			beforeWideCommit(f, func(int) { f.Write(executor.OpsFor(kv.OpDelete, removed)...) })
 
 			c.Do(create)
 			require.Equal(f.T, "1", c.Do(deletion), create)
@@ -162,6 +166,11 @@ func TestWriteLock_ValidatesDeletedKeyOnlyIfUsed(t *testing.T) {
 
 			c.Do(create, "WATCH k", "MULTI", deletion)
 			require.Contains(f.T, c.Do("EXEC"), "nil", create)
+
+			// Another protocol's deletion has told its client that the key existed, so the script must not say so too.
+			removed = removed[1:]
+			c.Do(create)
+			require.Equal(f.T, "0", c.Do(deletion), create)
 		})
 	}
 }
@@ -250,4 +259,37 @@ func TestWriteLock_FullMapCausesNoPenalty(t *testing.T) {
 		require.Equal(f.T, "1", c.Call("EVAL", widen+"return redis.call('del', KEYS[1])", "1", keys[0]))
 		require.Less(f.T, time.Since(start), time.Second)
 	})
+}
+
+// Another protocol cancels a job after a wide script has read it. The job must not also be started.
+func TestWide_RunsAgainAfterDeletionByOtherProtocol(t *testing.T) {
+	const script = `EVAL "local n = 0; for _, k in ipairs(redis.call('keys', 'k:*')) do n = n + redis.call('del', k) end; ` +
+		`redis.call('set', 'started', n); return n" 0`
+
+	for name, test := range map[string]struct {
+		level protocol.FeatureLevel
+		ttl   int64
+		want  string
+	}{
+		"permanent key":         {protocol.LevelApplications, 0, "59"},
+		"key with a TTL":        {protocol.LevelApplications, 60_000, "59"},
+		"upgrade not finalized": {protocol.MinLevel, 0, "60"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+				f.Map.SetLevel(test.level)
+				keys := fillKeys(f, 60)
+				f.Write(executor.PutOp(keys[7], "v", test.ttl))
+
+				cancel := sync.OnceFunc(func() { f.Write(kv.Op{Kind: kv.OpDelete, Key: keys[7]}) })
+				f.Intercept(func(_ context.Context, t *kv.Txn) error {
+					if slices.ContainsFunc(t.Then, func(op kv.Op) bool { return op.Key == "started" && op.Kind == kv.OpPut }) {
+						cancel()
+					}
+					return nil
+				})
+				require.Equal(f.T, test.want, f.Connect().Do(script))
+			})
+		})
+	}
 }

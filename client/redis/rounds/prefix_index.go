@@ -267,7 +267,7 @@ func (r *round) addIndex(t *kv.Txn) {
 	itemKeys := slices.Sorted(maps.Keys(r.Items))
 	var runs [][]indexEntry
 	for _, leaf := range r.index.leaves {
-		t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))
+		t.If = append(t.If, r.snapshot.isUnwritten(leaf.prefix, kv.PrefixEnd(leaf.prefix)))
 
 		for rest := leaf.entries; len(rest) > 0; {
 			run := deletedRun(rest, itemKeys)

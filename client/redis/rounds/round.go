@@ -58,7 +58,7 @@ type round struct {
 type mapClient struct {
 	runner *Runner
 	env    *Env            // the runner's
-	ctx    context.Context // done once the round has ended
+	ctx    context.Context // done once the round must be abandoned
 	mapID  kv.MapID
 }
 
@@ -105,8 +105,14 @@ func (r *round) run(reads []keyRead) (tried int) {
 }
 
 func (r *round) runPhases(reads []keyRead) (tried int, _ error) {
-	r.renewIntents()
-	if err := r.loadSnapshot(reads); err != nil {
+	stopRenewing := r.renewIntents()
+	defer stopRenewing()
+
+	err := r.loadSnapshot(reads)
+	if err == nil { // The read may have waited for another primary.
+		err = r.env.SyncClock(r.ctx, r.mapID)
+	}
+	if err != nil {
 		r.handleReadError(err)
 		return len(r.chosen), err
 	}

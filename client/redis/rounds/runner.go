@@ -30,6 +30,10 @@ type Env struct {
 	// ReadEntry is like Range for a single key. It returns nil if that is missing.
 	ReadEntry func(context.Context, *kv.RangeRequest) (*kv.Entry, error)
 
+	// Now returns the primary's time. SyncClock must have been called since the primary last changed.
+	Now       func() time.Time
+	SyncClock func(context.Context, kv.MapID) error
+
 	// IsMapFull reports whether the map has recently rejected a write for lack of memory.
 	IsMapFull func() bool
 	// Sweep deletes the pages that no collection uses.

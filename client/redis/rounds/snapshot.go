@@ -11,6 +11,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/presence"
@@ -28,8 +29,9 @@ type snapshot struct {
 	isPinned bool
 	turn     *bulkTurn // the round's
 
-	*executor.Workspace           // the round's
-	seq                 kv.Seq    // unlike the revision, it also changes when a deadline is moved
+	*executor.Workspace        // the round's
+	seq                 kv.Seq // unlike the revision, it also changes when a deadline is moved
+	level               protocol.FeatureLevel
 	expected            []keyRead // what trials have predicted and listings have returned; see [execution.prefetch]
 	// err is set once a read has failed for another reason than its contents. The round then has no effect.
 	err error
@@ -139,6 +141,7 @@ func (s *snapshot) load(reads []keyRead, withIntents, withPeers bool) (intents, 
 
 	s.Revision = res.Revision
 	s.seq = res.Seq
+	s.level = protocol.FeatureLevel(res.Level)
 	s.Items = map[string]*executor.Item{}
 	s.rootRevisions = map[collection.ID]kv.Revision{}
 	for i, r := range reads {

@@ -140,7 +140,7 @@ func TestOverwrite_PreservesRepliesAndUndoLog(t *testing.T) {
 		c.Do("SETRANGE s 0 d", "RENAME s t", "APPEND s e")
 		require.Equal(f.T, `[2 "ab" 2 "cb" 2 OK 1]; ["e" "db"]`, c.Do("EXEC", "MGET s t"))
 
-		const failing = `EVAL "redis.call('setrange', 't', 0, 'y'); redis.call('get', '')" 1 t`
+		const failing = `EVAL "redis.call('setrange', 't', 0, 'y'); redis.call('incr', '')" 1 t`
 		require.Regexp(f.T, `^2; -LIMIT .*; 3; "xbz"$`, c.Do("SETRANGE t 0 x", failing, "APPEND t z", "GET t"))
 	})
 }
@@ -178,7 +178,7 @@ func TestOverwrite_IsUndoneInDraftOfEarlierProgram(t *testing.T) {
 				c, dots := f.Connect(), strings.Repeat(".", 998)
 				c.Call("SET", "s", ".."+dots)
 
-				failing := `EVAL "` + edits + `; redis.call('get', '')" 2 s t`
+				failing := `EVAL "` + edits + `; redis.call('incr', '')" 2 s t`
 				replies := c.Do("SETRANGE s 0 a", "SETRANGE s 1 b", failing, "SETRANGE s 1001 c")
 				require.Regexp(f.T, `^1000; 1000; -LIMIT .*; 1002$`, replies)
 				require.Equal(f.T, `"ab`+dots+"\x00c\"", c.Do("GET s"))
@@ -190,7 +190,7 @@ func TestOverwrite_IsUndoneInDraftOfEarlierProgram(t *testing.T) {
 // A script edits the draft of an earlier program, and uses the string as a key. The round keeps that key's item after the
 // script's rollback, so the rollback must not turn it into the item of another key.
 func TestOverwrite_RollbackPreservesEscapedString(t *testing.T) {
-	const script = `redis.call('setrange', 's', 0, 'b'); redis.call('get', redis.call('get', 's')); redis.call('get', '')`
+	const script = `redis.call('setrange', 's', 0, 'b'); redis.call('get', redis.call('get', 's')); redis.call('incr', '')`
 
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c, dots := f.Connect(), strings.Repeat(".", 200)

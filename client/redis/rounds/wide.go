@@ -10,6 +10,7 @@ import (
 	"understudy.example/client/redis/rounds/retry"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
 	"understudy.example/pkg/redis/resp"
@@ -219,7 +220,7 @@ func mayExpireDuringRun(i *executor.Item) bool {
 
 // addExpiringItem is like [round.addItem] for a string that may have expired.
 func (r *round) addExpiringItem(t *kv.Txn, it *executor.Item) {
-	t.If = append(t.If, r.snapshot.hasNoPuts(it.Key, ""))
+	t.If = append(t.If, r.snapshot.isUnwritten(it.Key, ""))
 	if it.Writes() > 0 && !it.HasNewValue() { // A new TTL must bring the value back.
 		it.StoreContents(it.Stored.Value)
 	}
@@ -234,10 +235,10 @@ func (r *round) addExpiringItem(t *kv.Txn, it *executor.Item) {
 }
 
 // summarizeConditions shortens the conditions of a wide commit that is too large, so that only its writes count. Under the
-// lock, it suffices that no key was put, unless a write builds on the stored key.
+// lock, it suffices that no key was written, unless a write builds on the stored key.
 //
 // It first omits the conditions that a prefix implies. If that is not enough, it joins those of each database into one
-// range, which any put by another protocol in between then fails.
+// range, which any write by another protocol in between then fails.
 func (r *round) summarizeConditions(t *kv.Txn) {
 	const margin = 1 << 10 // for the lock and the reserve
 
@@ -251,10 +252,10 @@ func (r *round) summarizeConditions(t *kv.Txn) {
 		ranges := t.If[:0]
 		for _, c := range t.If {
 			switch {
-			case !r.needsOnlyNoPuts(c):
+			case !r.needsOnlyNoWrites(c):
 				kept = append(kept, c)
 			case len(ranges) == 0 || !extendRange(&ranges[len(ranges)-1], c, joins):
-				ranges = append(ranges, r.snapshot.hasNoPuts(c.Key, c.End))
+				ranges = append(ranges, r.snapshot.isUnwritten(c.Key, c.End))
 			}
 		}
 		t.If = append(ranges, kept...)
@@ -276,12 +277,12 @@ func extendRange(c *kv.Cond, next kv.Cond, joins bool) bool {
 	return true
 }
 
-// needsOnlyNoPuts reports whether [snapshot.hasNoPuts] can replace a condition of a wide commit.
-func (r *round) needsOnlyNoPuts(c kv.Cond) bool {
+// needsOnlyNoWrites reports whether [snapshot.isUnwritten] can replace a condition of a wide commit.
+func (r *round) needsOnlyNoWrites(c kv.Cond) bool {
 	if it := r.Items[c.Key]; it != nil && (it.Writes() == 0 || !it.Stored.Exists) {
 		return true
 	}
-	return c.Target == kv.TargetMod && c.Operator == kv.Less
+	return c.Target == kv.TargetUnwritten || (c.Target == kv.TargetMod && c.Operator == kv.Less)
 }
 
 // areNeighbors reports whether no internal keys, such as pages and intents, can lie between two ascending keys.
@@ -302,6 +303,15 @@ func putBytes(ops []kv.Op) (bytes int) {
 		}
 	}
 	return bytes
+}
+
+// isUnwritten returns the condition that no client has written or deleted a key in a range since the snapshot. A key may
+// have expired or been evicted. Until the upgrade is finalized, it detects only puts.
+func (s *snapshot) isUnwritten(key, end string) kv.Cond {
+	if s.level < protocol.LevelApplications {
+		return s.hasNoPuts(key, end)
+	}
+	return kv.Cond{Key: key, End: end, Target: kv.TargetUnwritten, Numbers: []uint64{uint64(s.Revision)}}
 }
 
 // hasNoPuts returns the condition that no key in a range was created or changed since the snapshot. It cannot detect a

@@ -64,6 +64,9 @@ func (d *dispatcher) dispatch(args []string) resp.Reply {
 	if !h.has(whileSubscribed) {
 		d.subscriber.forgetRevision()
 	}
+	if !h.has(unsubscribes) {
+		d.subscriber.finishUnsubscribing()
+	}
 
 	if rejection != nil {
 		d.tx.reject(rejection)
@@ -97,7 +100,7 @@ func (d *dispatcher) checkState(cmd *commands.Entry, h handler) resp.Reply {
 		return resp.ErrorReply("NOAUTH Authentication required: send the password in the proxy's local password file")
 	case d.subscriber.isRestricted() && !h.has(whileSubscribed):
 		return rejectWhileSubscribed(cmd.Name)
-	case d.tx.isOpen && h.run != nil && !h.has(immediate):
+	case d.tx.isOpen && h.run != nil && !h.has(immediate|afterCommit):
 		return d.tx.reject(resp.Failuref(resp.CodeUnsupported, "%s is not supported inside MULTI", ascii.ToUpper(cmd.Name)))
 	}
 	return nil
@@ -109,6 +112,10 @@ func (d *dispatcher) execute(h handler, args []string) resp.Reply {
 		return d.executeOrdinary(args)
 	}
 
+	if d.tx.isOpen && h.has(afterCommit) {
+		return d.tx.runAfterCommit(func() resp.Reply { return h.run(d, args) })
+	}
+
 	if !h.has(immediate | keepsBatch) {
 		d.pipeline.flush()
 	}
@@ -118,8 +125,7 @@ func (d *dispatcher) execute(h handler, args []string) resp.Reply {
 // executeOrdinary executes or queues the current command as package commands defines it.
 func (d *dispatcher) executeOrdinary(args []string) resp.Reply {
 	cmd := d.session.command
-	needsPrimaryClock := cmd.ReadsClock && d.server.options.Engine.MakesOffers()
-	if cmd.Keys == nil && !d.tx.isOpen && !needsPrimaryClock {
+	if cmd.Keys == nil && !d.tx.isOpen {
 		return d.runAlone(args)
 	}
 	return d.submit(&cmd.Command, args, 0)
@@ -128,6 +134,7 @@ func (d *dispatcher) executeOrdinary(args []string) resp.Reply {
 // dispatchSkipped is like [dispatcher.dispatch] for a command that exceeded a limit. Only a write to a cache is executed,
 // so that it evicts the value that it was meant to replace.
 func (d *dispatcher) dispatchSkipped(received resp.Command) resp.Reply {
+	d.subscriber.finishUnsubscribing()
 	cmd, rejection := d.server.commands.Lookup(received.Args)
 	d.session.command = cmd
 

@@ -27,12 +27,14 @@ type responded struct{}
 type handlerFlags int
 
 const (
-	// immediate commands run as they arrive, even inside MULTI. The others are rejected there. They run after all earlier
-	// commands, because they may observe those, or change how they are executed.
+	// immediate commands run as they arrive, even inside MULTI. The others run after all earlier commands, because they
+	// may observe those, or change how they are executed. Inside MULTI, they are rejected unless they have afterCommit.
 	immediate       handlerFlags = 1 << iota
+	afterCommit                  // inside MULTI, it runs once the transaction has committed, which its other commands cannot notice
 	keepsBatch                   // it does not wait for earlier commands, because clients send it before each of theirs
 	beforeLogin                  // the command needs no password
 	whileSubscribed              // a subscriber may send it in RESP2
+	unsubscribes                 // see [subscriber.finishUnsubscribing]
 	withKeys                     // it can name keys, although its entry declares none
 	guardsExec                   // if it is skipped, a pipelined EXEC must not commit without it
 )
@@ -64,16 +66,15 @@ func Commands() []*commands.Entry {
 func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, handlerTable) {
 	byName := map[string]handler{
 		"select":   {onTransaction((*transaction).selectDatabase), immediate},
-		"dbsize":   {(*dispatcher).dbsize, 0},
 		"flushdb":  {(*dispatcher).flush, 0},
 		"flushall": {(*dispatcher).flush, 0},
 
 		"subscribe":    {onSubscriber((*subscriber).subscribe, presence.Channel), whileSubscribed},
 		"psubscribe":   {onSubscriber((*subscriber).subscribe, presence.Pattern), whileSubscribed},
 		"ssubscribe":   {onSubscriber((*subscriber).subscribe, presence.ShardChannel), whileSubscribed},
-		"unsubscribe":  {onSubscriber((*subscriber).unsubscribe, presence.Channel), whileSubscribed},
-		"punsubscribe": {onSubscriber((*subscriber).unsubscribe, presence.Pattern), whileSubscribed},
-		"sunsubscribe": {onSubscriber((*subscriber).unsubscribe, presence.ShardChannel), whileSubscribed},
+		"unsubscribe":  {onSubscriber((*subscriber).unsubscribe, presence.Channel), whileSubscribed | unsubscribes},
+		"punsubscribe": {onSubscriber((*subscriber).unsubscribe, presence.Pattern), whileSubscribed | unsubscribes},
+		"sunsubscribe": {onSubscriber((*subscriber).unsubscribe, presence.ShardChannel), whileSubscribed | unsubscribes},
 
 		"multi":   {onTransaction((*transaction).multi), immediate},
 		"exec":    {onTransaction((*transaction).exec), immediate},
@@ -85,25 +86,26 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, hand
 		"evalsha":    {(*dispatcher).eval, immediate | withKeys},
 		"eval_ro":    {(*dispatcher).eval, immediate | withKeys},
 		"evalsha_ro": {(*dispatcher).eval, immediate | withKeys},
-		"script":     {(*dispatcher).script, 0},
+		"script":     {(*dispatcher).script, immediate},
 
 		"auth":  {onSession((*session).auth), beforeLogin},
 		"hello": {onSession((*session).hello), beforeLogin},
 		"quit":  {(*dispatcher).quit, immediate | beforeLogin | whileSubscribed},
 		"ping":  {(*dispatcher).ping, immediate | whileSubscribed},
-		"wait":  {(*dispatcher).wait, 0},
+		"wait":  {(*dispatcher).wait, immediate},
 
-		"client":         {(*dispatcher).client, 0},
-		"client reply":   {(*dispatcher).clientReply, keepsBatch},
-		"client caching": {(*dispatcher).clientCaching, keepsBatch},
+		"client":          {(*dispatcher).client, afterCommit},
+		"client tracking": {(*dispatcher).client, 0},
+		"client reply":    {(*dispatcher).clientReply, keepsBatch},
+		"client caching":  {(*dispatcher).clientCaching, keepsBatch},
 
 		"config get":       {(*dispatcher).configGet, immediate},
 		"config set":       {onAdmin((*admin).configSet), 0},
-		"config resetstat": {onAdmin((*admin).configResetStat), 0},
+		"config resetstat": {onAdmin((*admin).configResetStat), afterCommit},
 
 		"info":    {(*dispatcher).info, immediate},
 		"monitor": {onAdmin((*admin).monitor), 0},
-		"slowlog": {onAdmin((*admin).slowlog), 0},
+		"slowlog": {onAdmin((*admin).slowlog), afterCommit},
 	}
 
 	table := commands.NewTable(h, log)
@@ -139,15 +141,8 @@ func onSubscriber(
 
 // QUIT
 func (d *dispatcher) quit(args []string) resp.Reply {
-	d.subscriber.drain()
+	d.subscriber.quit()
 	return d.session.quit(args)
-}
-
-// DBSIZE
-func (d *dispatcher) dbsize([]string) resp.Reply {
-	return d.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
-		return cluster.Count(ctx, d.session.database)
-	})
 }
 
 // FLUSHDB|FLUSHALL [SYNC|ASYNC]
@@ -185,7 +180,11 @@ func (d *dispatcher) eval(args []string) resp.Reply {
 }
 
 // SCRIPT LOAD|EXISTS|FLUSH ...
-func (d *dispatcher) script(args []string) resp.Reply { return d.server.scripts.Manage(args) }
+//
+// It takes effect on arrival even in a transaction, because that is when a later EVALSHA looks for its script.
+func (d *dispatcher) script(args []string) resp.Reply {
+	return d.tx.deferReply(d.server.scripts.Manage(args))
+}
 
 // PING [message]
 //
@@ -276,21 +275,4 @@ func (d *dispatcher) client(args []string) resp.Reply {
 	}
 	return commands.RejectSubcommand(args,
 		"ID", "INFO", "LIST", "KILL", "GETNAME", "SETNAME", "SETINFO", "REPLY", "TRACKING", "CACHING")
-}
-
-// WAIT numreplicas timeout
-//
-// wait never blocks, because a write is acknowledged only after all in-sync standbys have stored it.
-func (d *dispatcher) wait(args []string) resp.Reply {
-	_, isCount := resp.ParseInteger(args[1])
-	timeout, isTimeout := resp.ParseInteger(args[2])
-	switch {
-	case !isCount:
-		return resp.ReplyNotInteger
-	case !isTimeout:
-		return resp.Errorf("timeout is not an integer or out of range")
-	case timeout < 0:
-		return resp.Errorf("timeout is negative")
-	}
-	return int64(d.pipeline.cluster.Standbys())
 }

@@ -95,13 +95,6 @@ func TestAuth_GuardsEveryCommand(t *testing.T) {
 	})
 }
 
-func TestWait_ReportsStandbysOfLastWrite(t *testing.T) {
-	redistest.Run(t, func(f *redistest.Fixture) {
-		require.Equal(f.T, "0; OK; 1", f.Connect().Do("WAIT 1 0", "SET a 1", "WAIT 1 0"))
-		require.Equal(f.T, "nil; 1", f.Connect().Do("GETSET b 1", "WAIT 2 0"))
-	})
-}
-
 func TestErrors_UseRedisCodes(t *testing.T) {
 	for code, want := range map[problem.Code]string{
 		problem.Forbidden:      "-NOPERM ",

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -165,6 +166,7 @@ func (p *pipeline) track(program *engine.Program, slot replySlot) {
 		return
 	}
 
+	program.NotesUndeclared = program.MayReadUndeclared()
 	_ = p.useCluster(func() error { // After an error, the keys are invalidated directly after the reply.
 		id, err := p.cluster.FindMap(p.session.ctx)
 		if err != nil {
@@ -216,7 +218,7 @@ func (p *pipeline) deliver(programs []*engine.Program, slots []replySlot, latenc
 		}
 		if slots[i].isTracked {
 			p.sendReplies()
-			p.server.tracking.Confirm(p.tracker.client, program.ReadKeys())
+			p.confirmTracking(program)
 		}
 
 		for _, r := range slots[i].following {
@@ -227,6 +229,19 @@ func (p *pipeline) deliver(programs []*engine.Program, slots []replySlot, latenc
 	if hasPops { // The client may leave while a later command waits.
 		p.sendReplies()
 	}
+}
+
+// confirmTracking must be called once a reply that the client may cache has been sent.
+func (p *pipeline) confirmTracking(program *engine.Program) {
+	if len(program.Undeclared) == 0 {
+		p.server.tracking.Confirm(p.tracker.client, program.ReadKeys())
+		return
+	}
+
+	// These keys were not tracked before they were read, so the reply must not stay cached. Some clients file it under the
+	// program's own keys.
+	p.tracker.client.Invalidate(program.ReadKeys())
+	p.tracker.client.Invalidate(maps.Keys(program.Undeclared))
 }
 
 // sendReplies starts to write the replies that are ready.
@@ -335,6 +350,24 @@ func (p *pipeline) executeBlocking(program *engine.Program, markBlocked func() (
 		p.deliver([]*engine.Program{program}, []replySlot{p.currentSlot()}, latency)
 		p.sendReplies()
 	}
+}
+
+// executeThen executes the program of the current command by itself. It then calls finish, which may change the reply.
+func (p *pipeline) executeThen(program *engine.Program, finish func()) {
+	p.flush()
+	if !p.out.throttle(p.session.loggedIn) {
+		return
+	}
+
+	start := time.Now()
+	slot := p.currentSlot()
+	p.server.feed.trace(program, &p.server.buffers)
+	p.track(program, slot)
+	p.executeOne(program)
+	latency := time.Since(start)
+
+	finish()
+	p.deliver([]*engine.Program{program}, []replySlot{slot}, latency)
 }
 
 func (p *pipeline) executeOne(program *engine.Program) {

@@ -24,7 +24,7 @@ func TestScript_ConvertsValues(t *testing.T) {
 			EVAL "redis.call('set', 'kept', 1); redis.call('incr', 'k'); return 1" 0 => -ERR value is not an integer or out of range script:...
 			GET kept => "1"
 			EVAL "return redis.error_reply('LIMIT reached')" 0 => -LIMIT reached
-			EVAL "return redis.call('dbsize')" 0 => -UNSUPPORTED DBSIZE is not supported inside scripts
+			EVAL "return redis.call('flushdb')" 0 => -UNSUPPORTED FLUSHDB is not supported inside scripts
 			EVAL "return {KEYS[1], ARGV[1]}" 1 "" v => ["" "v"]
 			EVAL "return (" 0 => -ERR Error compiling script...
 			EVAL "return 1" 2 k => -ERR Number of keys can't be greater than number of args`)
@@ -101,7 +101,7 @@ func TestScript_CannotHideFailure(t *testing.T) {
 			"pcall(redis.setresp, 3)":                                   resp.CodeUnsupported,
 			"redis.set_repl(redis.REPL_NONE)":                           resp.CodeUnsupported,
 			"return loadstring":                                         resp.CodeUnsupported,
-			"redis.pcall('get', '')":                                    resp.CodeLimit,
+			"redis.pcall('incr', '')":                                   resp.CodeLimit,
 			"local t = {}; t[1] = t; return t":                          resp.CodeLimit,
 			"for i = 1, 99 do redis.pcall('setrange', i, 1e6, 'x') end": resp.CodeLimit,
 		} {

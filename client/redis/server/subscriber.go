@@ -44,29 +44,16 @@ type subscriber struct {
 	// after is the revision that the latest SUBSCRIBE has read. Those that had arrived by then can start there too, which
 	// saves each a round trip. It is nil if the next one must read its own.
 	after *kv.Revision
-	// isDrained is the counterpart for UNSUBSCRIBE: the client has all messages that preceded the commands that have arrived.
-	isDrained bool
+
+	// leaving has the subscriptions that the latest commands have ended, and unconfirmed their replies. The broker still
+	// delivers their messages. See [subscriber.finishUnsubscribing].
+	leaving     []topic
+	unconfirmed []resp.Reply
 }
 
-// forgetRevision keeps a subscription from getting messages that were published before it was requested, and from missing
-// those that precede its end. It must be called before more input is read, and before any command that could publish a
-// message or observe a later revision.
-func (s *subscriber) forgetRevision() {
-	s.after = nil
-	s.isDrained = false
-}
-
-// drain waits for the messages that are still on their way, because their publishers have counted this client. If the
-// cluster rejects that, the client can still unsubscribe.
-func (s *subscriber) drain() {
-	if len(s.topics) == 0 || s.isDrained {
-		return
-	}
-
-	s.pipeline.flush()
-	_ = s.pipeline.useCluster(func() error { return s.broker.awaitDelivery(s.session.ctx) })
-	s.isDrained = true
-}
+// forgetRevision keeps a subscription from getting messages that were published before it was requested. It must be called
+// before more input is read, and before any command that could publish a message or observe a later revision.
+func (s *subscriber) forgetRevision() { s.after = nil }
 
 // SUBSCRIBE|SSUBSCRIBE channel [channel ...]
 // PSUBSCRIBE pattern [pattern ...]
@@ -78,7 +65,7 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 		}
 		bytes += subscriptionBytes(name)
 	}
-	if bytes > max(s.out.memory.share(), freeInputBytes) {
+	if bytes > max(s.out.memory.halfOfFree(), freeInputBytes) {
 		return resp.MemoryLimitf("the connection's subscriptions exceed its share of the proxy's --memory")
 	}
 
@@ -138,6 +125,7 @@ func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, 
 	for _, name := range names {
 		if t := (topic{Kind: kind, Name: name}); !s.topics[t] {
 			s.broker.addLocked(s, t, after)
+			s.broker.recorder.Add(t, 1)
 			s.topics[t] = true
 			s.account(t, 1)
 		}
@@ -166,30 +154,73 @@ func (s *subscriber) unsubscribe(names []string, kind presence.Kind) resp.Reply 
 		slices.Sort(names)
 	}
 
-	s.drain()
 	for _, name := range names {
-		s.remove(topic{Kind: kind, Name: name})
-		s.pipeline.respond(s.confirmation(name, kind))
+		s.leave(topic{Kind: kind, Name: name})
+		s.unconfirmed = append(s.unconfirmed, s.confirmation(name, kind))
 	}
 	if len(names) == 0 {
-		s.pipeline.respond(s.confirmation(nil, kind))
+		s.unconfirmed = append(s.unconfirmed, s.confirmation(nil, kind))
 	}
 	return responded{}
 }
 
-// remove removes a subscription, if it exists.
-func (s *subscriber) remove(t topic) {
+// leave begins to end a subscription, if it exists.
+func (s *subscriber) leave(t topic) {
 	if s.topics[t] {
 		delete(s.topics, t)
 		s.account(t, -1)
+		s.broker.recorder.Add(t, -1)
+		s.leaving = append(s.leaving, t)
+	}
+}
+
+// finishUnsubscribing ends the subscriptions that the client has left, and confirms that. It must be called before more
+// input is read, and before any other command. Consecutive commands thus share its write.
+//
+// A publisher may rely on the count that PUBLISH returns. The client is therefore confirmed only once no proxy counts it any
+// longer, and it has been sent the messages that have counted it. If the cluster rejects either step, it is confirmed anyway.
+func (s *subscriber) finishUnsubscribing() {
+	if len(s.leaving) > 0 {
+		_ = s.pipeline.useCluster(func() error {
+			if recorded := s.broker.recorder.Flush(); recorded != nil {
+				<-recorded
+			}
+			return s.broker.awaitDelivery(s.session.ctx)
+		})
+		s.removeLeaving()
+	}
+
+	for _, confirmation := range s.unconfirmed {
+		s.out.add(confirmation)
+	}
+	s.unconfirmed = nil
+}
+
+func (s *subscriber) removeLeaving() {
+	for _, t := range s.leaving {
 		s.broker.remove(s, t)
+	}
+	s.leaving = nil
+}
+
+// quit is like UNSUBSCRIBE for all subscriptions, without confirmations.
+func (s *subscriber) quit() {
+	if len(s.topics) > 0 {
+		s.pipeline.flush()
+		s.leaveAll()
+		s.finishUnsubscribing()
+	}
+}
+
+func (s *subscriber) leaveAll() {
+	for t := range s.topics {
+		s.leave(t)
 	}
 }
 
 func (s *subscriber) close() {
-	for t := range s.topics {
-		s.remove(t)
-	}
+	s.leaveAll()
+	s.removeLeaving()
 }
 
 // account accounts for a new subscription if sign is 1, or for a removed one if it is -1.

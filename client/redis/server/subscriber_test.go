@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/redis/executor"
 )
@@ -141,6 +143,38 @@ func TestSubscribe_WarnsOfKeyspaceNotifications(t *testing.T) {
 			require.Contains(f.T, f.Connect().Do(command), `subscribe" `)
 			require.Equal(f.T, warnings, strings.Count(f.Log(), "keyspace notifications"), command)
 			require.NotContains(f.T, f.Log(), "secret")
+		})
+	}
+}
+
+// One connection's subscriptions may take a twelfth of the proxy's memory.
+func TestSubscribe_IsLimitedByMemory(t *testing.T) {
+	const channelBytes, batch = 2000, 100
+
+	for _, memory := range []int64{48 << 20, 288 << 20} {
+		redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+			f.Configure(func(o *redistest.Options) { o.Server.Memory = memory })
+			f.Intercept(func(_ context.Context, t *kv.Txn) error { // Recording them would take most of the test's time.
+				if t.Writes() {
+					return problem.Errorf(problem.Forbidden, "read-only")
+				}
+				return nil
+			})
+
+			c, count := f.Connect(), 0
+			for ; ; count += batch {
+				args := []string{"SUBSCRIBE"}
+				for i := range batch {
+					args = append(args, fmt.Sprintf("%0*d", channelBytes, count+i))
+				}
+				if strings.HasPrefix(c.Call(args...), "-LIMIT") {
+					break
+				}
+				for range batch - 1 {
+					c.Read()
+				}
+			}
+			require.InDelta(f.T, memory/12/(channelBytes+384), count, batch)
 		})
 	}
 }

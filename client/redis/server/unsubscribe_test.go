@@ -2,6 +2,8 @@ package server_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 
 	"understudy.example/client/redis/redistest"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 )
 
 // laggingWatches delivers each event of a watch a second late.
@@ -62,4 +65,75 @@ func TestUnsubscribe_TakesOneReadWithoutMessages(t *testing.T) {
 		require.Zero(f.T, time.Since(start))
 		require.Equal(f.T, reads+1, f.Reads.Load())
 	})
+}
+
+// A publisher stores a message for later if PUBLISH reports no receiver.
+func TestUnsubscribe_IsUncountedBeforeItsConfirmation(t *testing.T) {
+	for subscribe, unsubscribe := range map[string]string{
+		"SUBSCRIBE news": "UNSUBSCRIBE", "SUBSCRIBE news other": "UNSUBSCRIBE news", "PSUBSCRIBE n*": "PUNSUBSCRIBE", "subscribe news": "QUIT",
+	} {
+		t.Run(unsubscribe, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				publisher, subscriber := f.Connect(), f.AddProxy(5*time.Millisecond).Connect()
+				subscriber.Do(subscribe)
+				if strings.HasSuffix(subscribe, "other") {
+					subscriber.Read()
+				}
+
+				// Each message that counts the subscriber reaches it before the confirmation.
+				counted := make(chan int)
+				go func() {
+					count := 0
+					for ; publisher.Do("PUBLISH news x") == "1"; count++ {
+						time.Sleep(time.Millisecond)
+					}
+					counted <- count
+				}()
+
+				subscriber.Send(unsubscribe + "\r\n")
+				received := 0
+				for strings.Contains(subscriber.Read(), "message") {
+					received++
+				}
+				f.Connect().Run("PUBLISH news x => 0")
+				require.LessOrEqual(f.T, <-counted, received)
+			})
+		})
+	}
+}
+
+func TestUnsubscribe_SharesWriteInPipeline(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		var subscribes, unsubscribes []string
+		for i := range 100 {
+			subscribes = append(subscribes, fmt.Sprint("SUBSCRIBE ", i))
+			unsubscribes = append(unsubscribes, fmt.Sprint("UNSUBSCRIBE ", i))
+		}
+		c := f.Connect()
+		c.Do(append(subscribes, "SUBSCRIBE last")...)
+
+		before := f.Commits.Load()
+		require.Contains(f.T, c.Do(append(unsubscribes, "PING")...), `["unsubscribe" "99" 1]; ["pong" ""]`)
+		require.EqualValues(f.T, 1, f.Commits.Load()-before)
+	})
+}
+
+func TestUnsubscribe_IsConfirmedIfItCannotBeRecorded(t *testing.T) {
+	for _, code := range []problem.Code{problem.Forbidden, problem.OutOfMemory} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			c := f.Connect()
+			c.Do("SUBSCRIBE a", "SUBSCRIBE b")
+			f.Intercept(func(_ context.Context, t *kv.Txn) error {
+				if t.Writes() {
+					return problem.Errorf(code, "rejected")
+				}
+				return nil
+			})
+
+			start := time.Now()
+			c.Run(`UNSUBSCRIBE a => ["unsubscribe" "a" 1]`)
+			c.Run(`UNSUBSCRIBE b => ["unsubscribe" "b" 0]`)
+			require.Zero(f.T, time.Since(start))
+		})
+	}
 }

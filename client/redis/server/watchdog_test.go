@@ -63,7 +63,10 @@ func TestOutage_KeepsLongPipelineInOrder(t *testing.T) {
 func TestOutage_FreesConnectionsOfDepartedClients(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		f.Intercept(func(ctx context.Context, _ *kv.Txn) error {
-			<-ctx.Done()
+			select {
+			case <-ctx.Done():
+			case <-f.T.Context().Done():
+			}
 			return problem.Errorf(problem.NoPrimary, "canceled")
 		})
 		for command := range clusterCommands {

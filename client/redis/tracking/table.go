@@ -39,6 +39,15 @@ type Client struct {
 	Notify func(names []string)
 }
 
+// Invalidate invalidates keys for c, whether or not they are tracked.
+func (c *Client) Invalidate(keys iter.Seq[string]) {
+	var entries []entry
+	for key := range keys {
+		entries = append(entries, entry{key, c})
+	}
+	notify(entries)
+}
+
 func (c *Client) owns(e entry) bool { return e.client == c }
 
 // entry records that a client may have cached a key.

@@ -369,3 +369,29 @@ func TestTracking_UnreadRepliesDoNotDisconnect(t *testing.T) {
 		}
 	})
 }
+
+func TestTracking_InvalidatesResultOfUndeclaredKeys(t *testing.T) {
+	const indirect = `"return redis.call('GET', 'price:' .. redis.call('GET', 'current'))"`
+
+	for command, want := range map[string][]string{
+		`EVAL_RO "return redis.call('GET', KEYS[1])" 1 current`: nil,
+		"EVAL_RO " + indirect + " 1 current":                    {"current", "price:v1"},
+		"EVAL " + indirect + " 0":                               {"current", "price:v1"},
+		`EVAL_RO "return redis.call('GET', 'price:v1')" 0`:      {"price:v1"},
+		"SORT_RO versions ALPHA GET price:*":                    {"versions", "price:v1"},
+	} {
+		t.Run(command, func(t *testing.T) {
+			redistest.Run(t, func(f *redistest.Fixture) {
+				c := f.Connect()
+				c.Do("MSET current v1 price:v1 10", "RPUSH versions v1", "HELLO 3", "CLIENT TRACKING ON")
+				require.NotContains(f.T, c.Do(command), "invalidate")
+
+				var invalidated []string
+				for r := c.Do("PING"); r != "PONG"; r = c.Read() {
+					invalidated = append(invalidated, strings.Split(r, `"`)[3])
+				}
+				require.ElementsMatch(f.T, want, invalidated)
+			})
+		})
+	}
+}

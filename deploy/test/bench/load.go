@@ -18,6 +18,7 @@ import (
 	"understudy.example/deploy/test/bench/internal/rival"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
 )
 
 // loadTimeout bounds a request. Buffered requests complete within this time.
@@ -216,7 +217,7 @@ func loadSubject(ctx context.Context, o loadSettings) (ep endpoint, cleanup func
 	}
 
 	if slices.Contains(o.Ops, load.CacheInsert) {
-		if err := load.DeclareCache(ctx, ep.call(call.FixedTarget(ep.monitor))); err != nil {
+		if err := load.DeclareCache(ctx, understudy.Options{Monitors: []string{ep.monitor}, SecretFile: ep.secret}); err != nil {
 			cleanup()
 			return ep, nil, err
 		}

@@ -24,6 +24,7 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 			"b.call.NotePoll(b.keyIndex, b.group, b.consumer)", ""),
 		mutant.One("a deleted consumer stays deleted", redisExecutor+"/polls.go",
 			"consumer, exists && ", "consumer, !exists || "),
+		mutant.One("a round ends its renewals", redisRounds+"/round.go", "defer stopRenewing()", "_ = stopRenewing"),
 		mutant.One("a duplicate update places no intent", redisRounds+"/runner.go", "all[i].retry.DeferIntents()", ""))
 	caughtBy(t, redisRounds, "TestGroups_WakeOldestReaderOfEach",
 		mutant.One("a deletion wakes the readers", redisEngine+"/blocking.go", "w.revision < k.seenAt", "w.revision < k.readyAt"))
@@ -31,7 +32,7 @@ func TestRedisConsumerGroupMutants(t *testing.T) {
 		mutant.One("a time in the future strands no job", commands+"/consumer_groups.go", "max(elapsed, -elapsed)", "max(elapsed, 0)"))
 	caughtBy(t, redisRounds, "TestGroups_DeliverLargestEntries",
 		mutant.One("streams share the reply", commands+"/consumer_group_reads.go", "len(reads) > 1", "false"),
-		mutant.One("only an empty history is reported as empty", commands+"/consumer_group_reads.go", " && available.Len() == 0", ""))
+		mutant.One("a history is never cut short", commands+"/consumer_group_reads.go", " && !r.isHistory {\n\t\t\tr.maxFirst", " {\n\t\t\tr.maxFirst"))
 	caughtBy(t, redisRounds, "TestGroups_LimitAndShareBytes",
 		mutant.One("XCLAIM leaves nothing out", commands+"/consumer_group_claims.go", "batch.takesAll = true", ""))
 	caughtBy(t, redisRounds, "TestGroups_DrainFullMap",

@@ -118,7 +118,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 		mutant.One("a native write respects the lock", redisEngine+"/native.go", "append(t.If, rounds.NotLocked)", "append(t.If, kv.Absent(`unused`))"),
 		mutant.One("a flush respects the lock", redisEngine+"/keyspace.go", "If: []kv.Cond{rounds.NotLocked}, ", ""))
 	caughtBy(t, redisRounds, "TestWriteLock_IsRenewedUntilCommit",
-		mutant.One("the holder renews the lock", redisRounds+"/lock.go", "c.runner.running.Go(l.renew)", ""))
+		mutant.One("the holder renews the lock", redisRounds+"/lock.go", "l.renew(ctx)", "_ = ctx"))
 	caughtBy(t, redisRounds, "TestWriteLock_OverridesIntents",
 		mutant.One("the holder ignores intents", redisRounds+"/commit.go", "if r.lock == nil {", "if true {"))
 
@@ -132,7 +132,7 @@ func TestRedisWriteLockMutants(t *testing.T) {
 			"If: []kv.Cond{l.isHeld()}, Then: []kv.Op{release", "Then: []kv.Op{release"))
 	caughtBy(t, redisRounds, "TestWideProgram_RunsAgainAfterInterference",
 		mutant.One("prefixes are validated against other protocols", redisRounds+"/prefix_index.go",
-			"t.If = append(t.If, r.snapshot.hasNoPuts(leaf.prefix, kv.PrefixEnd(leaf.prefix)))", ""),
+			"t.If = append(t.If, r.snapshot.isUnwritten(leaf.prefix, kv.PrefixEnd(leaf.prefix)))", ""),
 		mutant.One("a failed run releases the lock", redisRounds+"/lock.go", "if l.isReleased {", "if true {"))
 
 	// Other writers wait for a limited time.
@@ -245,7 +245,7 @@ func TestRedisFullMapMutants(t *testing.T) {
 
 func TestRedisLimitMutants(t *testing.T) {
 	caughtBy(t, "./pkg/redis/commands", "TestScan_",
-		mutant.One("an unknown cursor starts over", "pkg/redis/commands/scan.go", "t.log.Warn()", `start = "~"; t.log.Warn()`))
+		mutant.One("an unknown cursor starts over", "pkg/redis/commands/cursors.go", "gone\")\n\treturn \"\"", `gone"); return "~"`))
 	caughtBy(t, redisRounds, "TestLargeElement_IsRejectedIfUnreadable",
 		mutant.One("an unreadable entry is rejected", redisExecutor+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }

@@ -24,6 +24,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/httpx"
@@ -135,7 +136,8 @@ func New(o Options) *Endpoint {
 		o.RequestStats = requeststats.NewCounter()
 		e.opts.RequestStats = o.RequestStats
 	}
-	service := requeststats.Instrument(auditedService{e.Maps.Service(), o.Users}, o.RequestStats.Add)
+	guarded := collection.Guard{Service: auditedService{e.Maps.Service(), o.Users}}
+	service := requeststats.Instrument(guarded, o.RequestStats.Add)
 
 	e.Clients = httpapi.New(httpapi.Options{
 		Service:    service,

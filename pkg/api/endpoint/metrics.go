@@ -105,7 +105,9 @@ func (s libraryService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.Rang
 func (s libraryService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	start := time.Now()
 	res, err := s.Service.Txn(ctx, t)
-	s.count(start, err)
+	if !t.WantsStatus { // Proxies send that without any client.
+		s.count(start, err)
+	}
 	return res, err
 }
 

@@ -57,6 +57,8 @@ func toEtcdError(err error) error {
 	switch {
 	case code == problem.BadRequest, code == problem.UnsupportedVersion:
 		return status.Error(codes.InvalidArgument, errorText(err))
+	case code == problem.WrongType:
+		return status.Error(codes.FailedPrecondition, errorText(err))
 	case code == problem.NotUpdatable:
 		return status.Error(codes.PermissionDenied, errorText(err))
 	case errors.Is(err, context.Canceled):

@@ -160,6 +160,7 @@ func (s kvService) readPages(
 func toRangeRequest(r *pb.RangeRequest) *kv.RangeRequest {
 	q := &kv.RangeRequest{Limit: readLimit(r), At: kv.Revision(max(0, r.Revision))}
 	q.Key, q.End = toKeyRange(r.Key, r.RangeEnd)
+	q.KeysOnly = q.End == "" && (r.KeysOnly || r.CountOnly) // The value may be one that cannot be read.
 	if r.Serializable {
 		q.Consistency = kv.Recent
 	}

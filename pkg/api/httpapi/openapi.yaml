@@ -955,7 +955,7 @@ components:
         | 403 | `forbidden` |
         | 404 | `not_found`, `no_such_map`, `key_not_found` |
         | 405 | `bad_request` |
-        | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `stale_registry` |
+        | 409 | `stale_version`, `session_expired`, `lease_exists`, `wrong_type`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `stale_registry` |
         | 410 | `compacted`, `lease_not_found` |
         | 412 | `precondition_failed` |
         | 413 | `too_large` |
@@ -998,3 +998,4 @@ components:
         - unsupported_version
         - would_lose_data
         - wrong_cluster
+        - wrong_type

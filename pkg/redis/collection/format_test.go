@@ -110,7 +110,7 @@ func TestCheckWrites_ProtectsInternalKeys(t *testing.T) {
 		deletePrefix("understudy-redis/db1/"):     false,
 		deletePrefix("under"):                     false,
 	} {
-		err := CheckWrites(&kv.Txn{Else: []kv.Op{{Kind: kv.OpTxn, Txn: &kv.Txn{Then: []kv.Op{op}}}}})
+		err := checkWrites(&kv.Txn{Else: []kv.Op{{Kind: kv.OpTxn, Txn: &kv.Txn{Then: []kv.Op{op}}}}})
 		require.Equal(t, isAllowed, err == nil, op.Key)
 	}
 }

@@ -8,50 +8,9 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
-	"understudy.example/pkg/problem"
 )
 
-// This file builds the proxy's checks and operations on the key layout, which package redisformat defines.
-
-// CheckWritable returns a forbidden error if key is internal. One stray write there could destroy a collection.
-func CheckWritable(key string) error {
-	if redisformat.IsInternal(key) {
-		return problem.Errorf(problem.Forbidden, "key %s is internal to the Redis layer: use a Redis client", kv.Quote(key))
-	}
-	return nil
-}
-
-// CheckWrites applies [CheckWritable] to all operations of t. It allows a deletion of the whole map, which leaves no root
-// without its pages.
-func CheckWrites(t *kv.Txn) (err error) {
-	for _, ops := range [][]kv.Op{t.Then, t.Else} {
-		for i := 0; i < len(ops) && err == nil; i++ {
-			switch op := &ops[i]; {
-			case op.Kind == kv.OpTxn && op.Txn != nil:
-				err = CheckWrites(op.Txn)
-			case op.Kind == kv.OpDelete && op.End != "":
-				err = checkDeletion(op.Key, op.End)
-			case op.Kind == kv.OpPut || op.Kind == kv.OpDelete:
-				err = CheckWritable(op.Key)
-			}
-		}
-	}
-	return err
-}
-
-func checkDeletion(start, end string) error {
-	first := max(start, redisformat.ReservedPrefix)
-	isOutside := !strings.HasPrefix(first, redisformat.ReservedPrefix) || !kv.Covers(start, end, first)
-	isWholeMap := start <= kv.NoEnd && end == kv.NoEnd
-	if isOutside || isWholeMap {
-		return nil
-	}
-
-	if folder := redisformat.FolderOf(first); folder != "" && end != kv.NoEnd && end <= kv.PrefixEnd(folder.KeyPrefix()) {
-		return nil
-	}
-	return problem.Errorf(problem.Forbidden, "the range includes internal keys under %s: narrow it", redisformat.ReservedPrefix)
-}
+// This file builds the proxy's operations on the key layout, which package redisformat defines.
 
 // PageName identifies a page within its collection.
 type PageName struct {

@@ -8,7 +8,6 @@ var connectionCommands = []struct {
 	noScript       bool
 }{
 	{"Databases", "select", 2, false},
-	{"Databases", "dbsize", 1, false},
 	{"Databases", "flushdb", -1, false},
 	{"Databases", "flushall", -1, false},
 

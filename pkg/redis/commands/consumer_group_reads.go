@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"iter"
 	"math"
+	"slices"
 
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/executor"
@@ -24,23 +25,21 @@ func xreadgroup(c *executor.Call) resp.Reply {
 		reads[i] = newGroupRead(c, i, openGroup(c, i, o.group, noGroupToRead), o.consumer, position)
 	}
 	if len(reads) > 1 {
-		shareQuota(wholeQuota(c), reads)
+		shareQuota(wholeQuota(c), slices.DeleteFunc(slices.Clone(reads), func(r groupRead) bool { return r.isHistory }))
 	}
 
 	var found resp.NestedMapReply
 	space := spaceForEntries(c)
 	hasDelivered := false
 	for i, r := range reads {
-		if hasDelivered {
+		if hasDelivered && !r.isHistory {
 			r.maxFirstBytes = space
 		}
-		available := r.available()
-		replies := r.deliver(available, o)
+		replies := r.deliver(o)
 		space -= r.bytes
 		hasDelivered = hasDelivered || len(replies) > 0
 
-		// An empty history tells a worker that its recovery is complete, so one that did not fit is omitted instead.
-		if len(replies) > 0 || (r.isHistory && available.Len() == 0) {
+		if len(replies) > 0 || r.isHistory {
 			found = append(found, c.Name(i), replies)
 		}
 	}
@@ -76,6 +75,7 @@ func newGroupRead(c *executor.Call, keyIndex int, g collection.Group, consumer, 
 	r := groupRead{deliveryBatch: newDeliveryBatch(c, keyIndex, g, consumer), isHistory: position != ">"}
 	if r.isHistory {
 		r.after = streamIDArg(position, 0)
+		r.takesAll = true // A short page tells a worker that its recovery is complete.
 	}
 	return r
 }
@@ -126,11 +126,14 @@ func (r groupRead) ids(span collection.Span) iter.Seq[collection.StreamID] {
 }
 
 // deliver delivers as many of the available entries as it may, and returns their replies.
-func (r groupRead) deliver(available collection.Span, o readOptions) []resp.Reply {
-	count := min(cmp.Or(o.count, math.MaxInt64), int64(r.quota.entries))
+func (r groupRead) deliver(o readOptions) []resp.Reply {
+	count := cmp.Or(o.count, math.MaxInt64)
+	if !r.takesAll {
+		count = min(count, int64(r.quota.entries))
+	}
 
 	var last collection.StreamID
-	for id := range r.ids(limitSpan(available, 0, count)) {
+	for id := range r.ids(limitSpan(r.available(), 0, count)) {
 		if !r.tryAdd(id) {
 			break
 		}

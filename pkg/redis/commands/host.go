@@ -39,7 +39,7 @@ func addHostCommands(t *Table, host Host) {
 	t.addAll("Connections", []executor.Command{
 		reader("ping", -1, nil, ping),
 		reader("echo", 2, nil, echo),
-		{Name: "time", Arity: 1, Run: currentTime, ReadOnly: true, ReadsClock: true},
+		{Name: "time", Arity: 1, Keys: noKeys, Run: currentTime, ReadOnly: true, ReadsClock: true},
 	})
 	t.addAll("Monitoring", []executor.Command{
 		reader("info", -1, nil, h.info),

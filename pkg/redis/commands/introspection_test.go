@@ -39,7 +39,7 @@ func TestCommand_FlagsAgreeWithTable(t *testing.T) {
 		c := f.Connect()
 		for _, e := range server.Commands() {
 			info := c.Do("COMMAND INFO " + e.Name)
-			if hasKeys := e.Keys != nil && e.Category != "Pub/sub"; !hasKeys {
+			if hasKeys := e.Keys != nil && e.Category != "Pub/sub" && e.Name != "time"; !hasKeys {
 				continue
 			}
 

@@ -55,15 +55,31 @@ func TestCommands_RejectKeysAndValuesBeyondLimits(t *testing.T) {
 		require.Equal(f.T, "OK", c.Call("SET", key, value))
 		require.Contains(f.T, c.Call("SET", key+"k", "v"), "is too long")
 		require.Contains(f.T, c.Call("MSET", "a", "1", key, strings.Repeat("v", f.Engine.MaxValue()+1)), "-LIMIT value is too large")
-		require.Contains(f.T, c.Call("GET", ""), "-LIMIT key is empty")
-		require.Contains(f.T, c.Call("EVAL", "return redis.call('get', KEYS[1])", "1", ""), "-LIMIT key is empty")
-		require.Contains(f.T, c.Call("WATCH", ""), "-LIMIT key is empty")
+		require.Contains(f.T, c.Call("SET", "", "v"), "-LIMIT key is empty")
+		require.Contains(f.T, c.Call("EVAL", "return redis.call('incr', KEYS[1])", "1", ""), "-LIMIT key is empty")
 		require.Equal(f.T, strconv.Itoa(kv.MaxValue), c.Call("SETRANGE", key, strconv.Itoa(kv.MaxValue-1), "w"))
 		require.Contains(f.T, f.Connect().Do("MULTI", "SET a 1", "SETRANGE b 16777216 v", "EXEC"), "QUEUED; -LIMIT value is too large")
 		require.Equal(f.T, "1", c.Do("DBSIZE"))
 
 		// The reply would be far larger than what was read.
 		require.Contains(f.T, c.Call(slices.Concat([]string{"MGET"}, slices.Repeat([]string{key}, 100))...), "exceed an eighth")
+	})
+}
+
+func TestEmptyKey_IsMissing(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		f.Connect().Run(`
+			SET a 1 => OK
+			GET "" => nil
+			MGET "" a => [nil "1"]
+			HGETALL "" => []
+			WATCH "" => OK
+			EXPIRE "" 10 => 0
+			EVAL "return redis.call('get', KEYS[1])" 1 "" => nil
+			DEL "" a => 1
+			SELECT 1 => OK
+			EXISTS "" => 0`)
+		require.Zero(f.T, f.FailedCommands.Load())
 	})
 }
 

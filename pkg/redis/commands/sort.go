@@ -18,8 +18,11 @@ import (
 func sortCommands() []executor.Command {
 	storesNothing := func(args []string) bool { return len(sortKeys(args)) == 1 }
 	return []executor.Command{
-		{Name: "sort", Arity: -2, Keys: sortKeys, OnlyReads: storesNothing, Run: sortElements, Event: keyevent.SortStore},
-		reader("sort_ro", -2, firstKey, sortElements),
+		{
+			Name: "sort", Arity: -2, Keys: sortKeys, OnlyReads: storesNothing, Run: sortElements, Event: keyevent.SortStore,
+			ReadsUndeclared: true,
+		},
+		{Name: "sort_ro", Arity: -2, Keys: firstKey, Run: sortElements, ReadOnly: true, ReadsUndeclared: true},
 	}
 }
 

@@ -115,7 +115,7 @@ func listConsumers(c *executor.Call) resp.Reply {
 		replies = append(replies, resp.MapReply{
 			"name", c.Hold(consumer.Name),
 			"pending", int64(g.PendingOf(consumer.Name).Len()),
-			"idle", idleTime(c, consumer.SeenAt),
+			"idle", idleTime(c, c.LastSeen(consumer)),
 			"inactive", inactive,
 		})
 	}
@@ -203,7 +203,7 @@ func describeGroup(c *executor.Call, g collection.Group, listed collection.Span)
 			owned = append(owned, []resp.Reply{c.Hold(d.ID.String()), d.Time, d.Count})
 		}
 		consumers = append(consumers, resp.MapReply{
-			"name", c.Hold(consumer.Name), "seen-time", consumer.SeenAt, "active-time", consumer.ActiveAt,
+			"name", c.Hold(consumer.Name), "seen-time", c.LastSeen(consumer), "active-time", consumer.ActiveAt,
 			"pel-count", int64(list.Len()), "pending", owned,
 		})
 	}

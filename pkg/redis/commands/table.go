@@ -88,6 +88,7 @@ func NewTable(host Host, log zerolog.Logger) *Table {
 	t.Add("Databases", &Entry{Command: reader("scan", -2, nil, newCursorTable(log).scan), ListsKeys: true})
 	t.Add("Databases", &Entry{Command: reader("keys", 2, nil, listKeys), ListsKeys: true})
 	t.Add("Databases", &Entry{Command: reader("randomkey", 1, nil, new(keySampler).randomKey), ListsKeys: true})
+	t.Add("Databases", &Entry{Command: reader("dbsize", 1, nil, dbsize), ListsKeys: true})
 	addHostCommands(t, host)
 	t.Add("Connections", &Entry{Command: introspectionCommand(t)})
 	addConnectionCommands(t)

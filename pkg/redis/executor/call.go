@@ -70,7 +70,7 @@ func (c *Call) Keys() []string { return c.keys }
 func (c *Call) HasLargeArgument() bool { return c.hasLargeArgument }
 
 // RunAlone executes a command without [Command.Keys] outside any program. Of its call's methods, the command may use only
-// [Call.Now], [Call.Database] and [Call.List], which calls list.
+// [Call.Database] and [Call.List], which calls list.
 func RunAlone(cmd *Command, args []string, db Database, list func(Listing) KeyPage) resp.Reply {
 	return (&Call{Command: cmd, Args: args, database: db, listAlone: list}).run()
 }
@@ -113,13 +113,9 @@ func (c *Call) run() (r resp.Reply) {
 	return r
 }
 
-// Now returns the program's time, which stands still while it runs, and is a microsecond that no other program has.
-func (c *Call) Now() time.Time {
-	if c.execution == nil {
-		return time.Now()
-	}
-	return c.execution.Now
-}
+// Now returns the program's time, by the primary's clock. It stands still while the program runs, and is a microsecond that
+// no other program of this process has.
+func (c *Call) Now() time.Time { return c.execution.Now }
 
 // IsInProgram reports whether other programs wait for the call. Otherwise it comes from [RunAlone].
 func (c *Call) IsInProgram() bool { return c.execution != nil }

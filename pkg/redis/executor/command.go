@@ -38,6 +38,9 @@ type Command struct {
 	MayEvict  bool // it may call [Call.AdmitString] or [Call.AdmitField]
 	IsScript  bool // it gets no items, but runs other commands with [Call.Invoke], and returns its errors
 
+	// ReadsUndeclared marks a command that may call [Call.ReadUndeclared].
+	ReadsUndeclared bool
+
 	// OnlyDeletes marks a command that deletes its keys whatever they contain, and reports only how many existed.
 	OnlyDeletes bool
 

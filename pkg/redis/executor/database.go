@@ -13,7 +13,7 @@ import (
 // See [redisformat.Folder].
 const maxPrefixedName = kv.MaxKey - len(redisformat.DatabasesPrefix+"15/"+redisformat.KeyFolder)
 
-// OverlongKey stands for every name that is too long to exist. It is never written, so commands find such a key missing.
+// OverlongKey stands for every name that is empty or too long. It is never written, so commands find such a key missing.
 const OverlongKey = redisformat.ReservedPrefix + "overlong-key"
 
 // Database is the number of a database.
@@ -68,12 +68,12 @@ func (d Database) CheckName(name string) error {
 	return nil
 }
 
-// KeysOf returns the keys that store the names, or a [resp.Failure] if one is empty or reserved.
+// KeysOf returns the keys that store the names, or a [resp.Failure] if one is reserved.
 func (d Database) KeysOf(names []string) ([]string, error) {
 	prefix := d.KeyPrefix()
 	keys := make([]string, len(names))
 	for i, name := range names {
-		if len(name) > d.maxName() {
+		if name == "" || len(name) > d.maxName() {
 			keys[i] = OverlongKey
 			continue
 		}

@@ -62,6 +62,7 @@ type Execution struct {
 	program   *Program
 	call      *Call // the running data command
 	err       error
+	declared  map[string]bool // see [Execution.noteUndeclared]
 }
 
 // Err returns an error once the program has met a [resp.Failure], or its source has aborted it.
@@ -144,6 +145,7 @@ func (x *Execution) runCommand(c *Call) resp.Reply {
 		}
 		if c.Command.ReadOnly {
 			x.program.Lookups.Add(c.Items[i].Exists)
+			x.noteUndeclared(key)
 		}
 	}
 

@@ -5,9 +5,13 @@ import (
 	"strings"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/collection"
 )
+
+// minProgramScanCount saves the round trips of a script that scans a few keys at a time. COUNT is only a hint.
+const minProgramScanCount = 1000
 
 // Listing is a request for the names in a database that match a pattern.
 type Listing struct {
@@ -16,14 +20,19 @@ type Listing struct {
 	Start    string  // the first key to examine
 	Limit    int     // the most to examine; 0 means all
 
+	// Match, if set, replaces the comparison with Pattern, which then only limits the range of keys.
+	Match func(name string) bool
+	// OnlyCounts asks for the number of all keys in the database, instead of any names.
+	OnlyCounts bool
+
 	Database Database // set by [Call.List]
-	match    func(pattern, name string) bool
 }
 
 // KeyPage is the result of a listing.
 type KeyPage struct {
 	Names []string
-	Next  string // the key at which to continue, or "" at the end
+	Next  string // the first key that was not examined, or "" at the end
+	Count int    // with [Listing.OnlyCounts]
 }
 
 // Prefix returns what all the matching keys begin with, or an error if the pattern is too long.
@@ -39,7 +48,7 @@ func (l Listing) Selects(e *kv.Entry) bool {
 
 func (l Listing) matches(key string) bool {
 	name, ok := strings.CutPrefix(key, l.Database.KeyPrefix())
-	return ok && !l.Database.Hides(key) && l.match(l.Pattern, name)
+	return ok && !l.Database.Hides(key) && l.Match(name)
 }
 
 func (l Listing) includes(t collection.Type) bool {
@@ -50,18 +59,48 @@ func (l Listing) includes(t collection.Type) bool {
 func (c *Call) List(l Listing) KeyPage {
 	l.Database = c.database
 	x := c.execution
+	matchGlob := MatchGlob
+	if x != nil {
+		matchGlob = x.matchGlob
+	}
+	if l.Match == nil {
+		l.Match = func(name string) bool { return matchGlob(l.Pattern, name) }
+	}
 	if x == nil {
-		l.match = MatchGlob
 		return c.listAlone(l)
 	}
 
-	l.match = x.matchGlob
-	page := x.Source.List(l)
-	if x.err != nil {
-		return KeyPage{}
+	if l.Limit > 0 {
+		l.Limit = max(l.Limit, minProgramScanCount)
 	}
-	page.Names = x.reconcile(l, page)
+	page := x.Source.List(l)
+	switch {
+	case x.err != nil:
+		return KeyPage{}
+	case l.OnlyCounts:
+		page.Count += x.addedKeys(l.Database)
+	default:
+		page.Names = x.reconcile(l, page)
+	}
 	return page
+}
+
+// addedKeys returns how many more keys a database has in the workspace than are stored.
+func (x *Execution) addedKeys(db Database) (added int) {
+	x.Spend(int64(len(x.workspace.Items)) * elementSteps)
+	for key, it := range x.workspace.Items {
+		if number, isVisible := redisformat.DatabaseOf(key); !isVisible || Database(number) != db || it.Exists == it.Stored.Exists {
+			continue
+		}
+
+		x.item(key) // The program now depends on the one that wrote the key.
+		if it.Exists {
+			added++
+		} else {
+			added--
+		}
+	}
+	return added
 }
 
 // reconcile returns the names of a page as the program must see them, which includes the changes of the workspace.

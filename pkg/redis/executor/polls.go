@@ -13,6 +13,9 @@ const (
 	// with the clock, so that all consumers fall due together. Their updates then share commits, and blocked readers do not
 	// wake each other in turn.
 	SeenInterval = 20 * time.Second
+	// deliveryInterval replaces SeenInterval for the first update after a delivery. The idle time of a consumer that has
+	// died with a job can thus be exact.
+	deliveryInterval = time.Second
 	// maxProgramPolls limits the polls that one program notes.
 	maxProgramPolls = 4096
 )
@@ -35,10 +38,31 @@ func (c *Call) NotePoll(i int, g collection.Group, name string) {
 }
 
 // dueConsumer returns a consumer, and reports whether it exists and needs an update. One that was seen in the future does
-// not, or two proxies with different clocks would overwrite each other's time at every poll.
+// not, or a clock that is behind would update it at every poll.
 func dueConsumer(c *Call, g collection.Group, name string) (_ collection.Consumer, isDue bool) {
 	consumer, exists := g.Consumer(name)
-	return consumer, exists && consumer.SeenAt < c.Now().Truncate(SeenInterval).UnixMilli()
+	dueAt := intervalEnd(consumer)
+	if wasLastServed(consumer) {
+		dueAt = consumer.SeenAt + deliveryInterval.Milliseconds()
+	}
+	return consumer, exists && dueAt <= c.Now().UnixMilli()
+}
+
+// LastSeen returns when a consumer may last have tried to read, in Unix milliseconds. Most polls are not recorded, and
+// supervisors remove the consumers that look idle, so it assumes the latest poll that would have left no trace.
+func (c *Call) LastSeen(consumer collection.Consumer) int64 {
+	if wasLastServed(consumer) {
+		return consumer.SeenAt
+	}
+	return max(consumer.SeenAt, min(intervalEnd(consumer), c.Now().UnixMilli()))
+}
+
+// wasLastServed reports whether the latest update of a consumer was a delivery.
+func wasLastServed(consumer collection.Consumer) bool { return consumer.SeenAt == consumer.ActiveAt }
+
+// intervalEnd returns the end of the [SeenInterval] in which a consumer was updated.
+func intervalEnd(consumer collection.Consumer) int64 {
+	return time.UnixMilli(consumer.SeenAt).Truncate(SeenInterval).Add(SeenInterval).UnixMilli()
 }
 
 // Call returns the call that records p.

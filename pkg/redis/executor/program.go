@@ -14,7 +14,9 @@ type Program struct {
 	IsTransaction bool
 	Watched       WatchSet // a transaction is aborted if one of these keys has changed
 	Tracer        Tracer   // may be nil
-	Result                 // of its latest execution
+	// NotesUndeclared asks for [Result.Undeclared]. Like Tracer, it works only in the proxy.
+	NotesUndeclared bool
+	Result          // of its latest execution
 }
 
 // Result is all that an execution tells its connection. It is plain data, because it may have to cross the network.
@@ -28,6 +30,7 @@ type Result struct {
 	Polls       []Poll
 	Logs        []LogLine
 	WritesLarge bool
+	Undeclared  map[string]bool // the first keys that it has read, other than its [Program.ReadKeys]
 }
 
 // Lookups counts the keys of read-only commands by whether they existed.
@@ -58,6 +61,13 @@ func (p *Program) HasScript() bool {
 // ReadKeys iterates over the declared keys of p's scripts and read-only commands, as they are stored.
 func (p *Program) ReadKeys() iter.Seq[string] {
 	return p.declaredKeys(func(c *Command) bool { return c.ReadOnly || c.IsScript })
+}
+
+// MayReadUndeclared reports whether p has a script, or a read whose keys depend on its data.
+func (p *Program) MayReadUndeclared() bool {
+	return slices.ContainsFunc(p.Calls, func(c Call) bool {
+		return c.Command.IsScript || (c.Command.ReadOnly && c.Command.ReadsUndeclared)
+	})
 }
 
 // WritableKeys iterates over the declared keys that p may write, as they are stored.

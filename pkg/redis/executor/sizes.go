@@ -51,6 +51,14 @@ func SizeChangeOf(accesses []Access) (change SizeChange) {
 	return change
 }
 
+// Freed returns the bytes of any value or elements that have been removed or replaced since the access.
+func (a Access) Freed() int64 {
+	if !a.IsWrite() || !a.Item.valueChanged {
+		return 0
+	}
+	return max(0, -a.Growth()) + int64(len(a.Item.Stored.Value.Text))
+}
+
 // Growth returns the bytes that the item's collection has gained since the access.
 func (a Access) Growth() int64 {
 	bytes := func(c *collection.Collection) int64 {

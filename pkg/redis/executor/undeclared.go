@@ -1,6 +1,8 @@
 package executor
 
 import (
+	"strings"
+
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/resp"
 )
@@ -48,6 +50,28 @@ func (c *Call) readNested(keys []string, visit func(i int, it *Item)) {
 	x.raiseIfAborted()
 	if rejection != nil {
 		Raise(rejection)
+	}
+}
+
+// maxNotedKeys limits [Result.Undeclared].
+const maxNotedKeys = 1024
+
+// noteUndeclared adds a key that has been read to [Result.Undeclared], if it belongs there.
+func (x *Execution) noteUndeclared(key string) {
+	p := x.program
+	if !p.NotesUndeclared {
+		return
+	}
+
+	if x.declared == nil {
+		x.declared = map[string]bool{OverlongKey: true}
+		for declared := range p.ReadKeys() {
+			x.declared[declared] = true
+		}
+		p.Undeclared = map[string]bool{}
+	}
+	if !x.declared[key] && len(p.Undeclared) < maxNotedKeys {
+		p.Undeclared[strings.Clone(key)] = true // It may be a part of a script's large string.
 	}
 }
 

@@ -45,6 +45,7 @@ const (
 	NeedsProxy                   // it needs the proxy's state or a large value, has too large a result, or has failed
 	Rejected                     // the map does not accept the request's writes
 	Panicked                     // the request has met a bug
+	LargeReply                   // it returns much more than it changes, and a record would store its reply
 
 	numReasons
 )
@@ -60,7 +61,7 @@ func Reasons(yield func(Reason) bool) {
 func (r Reason) String() string {
 	return [numReasons]string{
 		"unavailable", "complete", "broken_chain", "request_full", "reserved", "unknown_script", "over_budget", "needs_proxy",
-		"rejected", "panicked",
+		"rejected", "panicked", "large_reply",
 	}[r]
 }
 

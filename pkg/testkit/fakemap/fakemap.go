@@ -20,9 +20,6 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// replicas is the replica count reported in write responses: a primary and one standby.
-const replicas = 2
-
 // MaxStep is the maximum step for callers that drive [Map.Advance] from a real clock. Leases start MaxStep late so that
 // they never expire early, because the next step also covers time from before the lease was granted.
 const MaxStep = 200 * time.Millisecond
@@ -59,6 +56,9 @@ type Map struct {
 	leases     map[kv.LeaseID]lease
 	samples    []revisionSample                 // oldest first
 	evicted    [redisformat.NumDatabases]uint64 // keys, by database
+
+	isAlone    bool
+	clockError time.Duration
 }
 
 // lease holds a lease's timing, measured on the map's clock.
@@ -116,6 +116,24 @@ func (m *Map) SetLevel(level protocol.FeatureLevel) {
 	defer m.mu.Unlock()
 	m.level = level
 }
+
+// SetAlone sets whether the primary lacks its standby.
+func (m *Map) SetAlone(isAlone bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.isAlone = isAlone
+}
+
+func (m *Map) replicas() int { return 2 - protocol.BoolToInt(m.isAlone) }
+
+// SetClockError sets how far the primary's wall clock is ahead.
+func (m *Map) SetClockError(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.clockError = d
+}
+
+func (m *Map) wallClock() time.Time { return time.Now().Add(m.clockError) }
 
 // FailWatches makes all watches fail with err. A nil err clears the error.
 func (m *Map) FailWatches(err error) {
@@ -188,14 +206,19 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &kv.TxnResult{Header: m.header(), Outcome: out, Level: uint32(m.level)}, nil
+	res := &kv.TxnResult{Header: m.header(), Outcome: out, Level: uint32(m.level)}
+	if t.WantsStatus {
+		res.Replicas = m.replicas()
+		res.WallClock = m.wallClock()
+	}
+	return res, nil
 }
 
 // write executes a transaction that may modify the map. The caller must hold mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	next := store.NextRecord{
 		Time:      m.created.UnixNano() + int64(time.Since(m.created)),
-		WallClock: time.Now(),
+		WallClock: m.wallClock(),
 		Clock:     m.expiryClock(),
 	}
 	if t.IsCall() && m.Bind != nil {
@@ -220,7 +243,7 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if result.Err != nil {
 		return nil, result.Err
 	}
-	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
+	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: m.replicas(), Duplicate: result.Duplicate}
 	if t.IsCall() && !result.Wrote() {
 		res.Replicas = 0
 	}

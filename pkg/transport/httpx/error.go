@@ -52,6 +52,7 @@ var statuses = map[problem.Code]int{
 	problem.KeyNotFound:        http.StatusNotFound,
 	problem.LeaseNotFound:      http.StatusGone,
 	problem.LeaseExists:        http.StatusConflict,
+	problem.WrongType:          http.StatusConflict,
 	problem.WouldLoseData:      http.StatusConflict,
 	problem.StaleVersion:       http.StatusConflict,
 	problem.WrongCluster:       http.StatusConflict,

@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
@@ -83,6 +84,7 @@ func (c *cacheCommand) Run(ctx context.Context, s framework.Session) error {
 		return c.list(ctx, s)
 	}
 
+	ctx = collection.WithRawAccess(ctx) // The declaration is an internal key.
 	err := s.WithMap(ctx, c.mapName, func(client *understudy.Client) error {
 		if !c.off {
 			return c.declare(ctx, s, client)

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 
 	"understudy.example/client/operations/backup"
 	"understudy.example/client/proxy"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/httpx"
@@ -170,6 +173,12 @@ func (c Clients) Put(addr, key, value string) problem.Code {
 func (c Clients) MustPut(key, value string) {
 	c.T.Helper()
 	require.Empty(c.T, c.Put(c.LoadTarget, key, value), key)
+}
+
+// DeclareCache makes a Redis database of the named map a cache, or changes its limit.
+func (c Clients) DeclareCache(name string, database, bytes int) {
+	c.T.Helper()
+	c.Backup().Do(name, kv.Op{Kind: kv.OpPut, Key: redisformat.CacheKey(database), Value: strconv.Itoa(bytes)})
 }
 
 // ReadStream returns the data received from url within the given duration.

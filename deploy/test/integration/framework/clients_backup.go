@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/understudy"
 )
 
@@ -39,10 +40,10 @@ func (b *BackupClient) mapClient(name string) *understudy.Client {
 	return m
 }
 
-// Do applies ops to the named map in one transaction.
+// Do applies ops to the named map in one transaction. They may concern the Redis layer's internal keys.
 func (b *BackupClient) Do(name string, ops ...kv.Op) *kv.TxnResult {
 	b.C.T.Helper()
-	res, err := b.mapClient(name).Txn(b.C.T.Context(), kv.Txn{Then: ops})
+	res, err := b.mapClient(name).Txn(collection.WithRawAccess(b.C.T.Context()), kv.Txn{Then: ops})
 	require.NoError(b.C.T, err)
 	return res
 }

@@ -40,9 +40,9 @@ func TestWebUI_ShowsCacheUsageOnEveryProcess(t *testing.T) {
 		c.Admin.CreateMap("shop")
 		user := c.Admin.AddUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "shop"})
 		time.Sleep(framework.UserPropagationDelay)
-		for _, key := range []string{redisformat.CacheKey(1), redisformat.ReservedPrefix + "db1/key/a"} {
-			require.Empty(t, user.Request(http.MethodPut, framework.MonitorAddress+"/v1/maps/shop/kv/"+key, "1048576").Code())
-		}
+		c.Clients.DeclareCache("shop", 1, 1048576)
+		cached := framework.MonitorAddress + "/v1/maps/shop/kv/" + redisformat.ReservedPrefix + "db1/key/a"
+		require.Empty(t, user.Request(http.MethodPut, cached, "1048576").Code())
 		time.Sleep(time.Second) // The standby reads its own replica.
 
 		for _, addr := range c.Addresses() {

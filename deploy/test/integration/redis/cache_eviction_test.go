@@ -13,7 +13,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
@@ -40,7 +40,7 @@ func TestCache_KeepsStandbyWhenLimitIsLowered(t *testing.T) {
 		defer lib.Close()
 		primary, _ := c.Roles()
 
-		c.Clients.MustPut(redisformat.CacheKey(1), strconv.Itoa(1<<30))
+		c.Clients.DeclareCache(protocol.DefaultMapName, 1, 1<<30)
 		for first := 0; first < keys; first += 1000 {
 			var txn kv.Txn
 			for i := range 1000 {
@@ -53,7 +53,7 @@ func TestCache_KeepsStandbyWhenLimitIsLowered(t *testing.T) {
 
 		version := c.MapStatus().Version
 		c.Network.LimitBandwidth(framework.SlowLinkRate)
-		c.Clients.MustPut(redisformat.CacheKey(1), strconv.Itoa(limit))
+		c.Clients.DeclareCache(protocol.DefaultMapName, 1, limit)
 
 		start := time.Now()
 		c.Clients.MustPut("session", "v")
@@ -80,7 +80,7 @@ func TestCache_YieldsToOtherMapWhileIdle(t *testing.T) {
 		c.WaitMaps("all replicas", framework.FullyReplicated)
 		primary := c.AllMaps()["default"].Primary
 
-		c.Clients.MustPut(redisformat.CacheKey(1), strconv.Itoa(1<<30))
+		c.Clients.DeclareCache(protocol.DefaultMapName, 1, 1<<30)
 		for i := range 200 {
 			require.Empty(t, c.Clients.PutBytes(c.LoadTarget, "default", cachedKey(i), 1000).Code())
 		}

@@ -12,7 +12,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
-	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol"
 )
 
 // Two proxies write ten times the nodes' budget into a cache that is declared larger than the nodes. In the meantime, one
@@ -26,7 +26,7 @@ func TestRedisCache_ProtectsOtherKeysThroughFailovers(t *testing.T) {
 	limited := func(_ string, o *appnode.Options) { o.AllMapsBytes = budget }
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true, Node: limited}, func(t *testing.T, c *framework.Cluster) {
 		c.Network.SetLANLatency()
-		c.Clients.MustPut(redisformat.CacheKey(1), strconv.Itoa(2*budget))
+		c.Clients.DeclareCache(protocol.DefaultMapName, 1, 2*budget)
 		proxies := c.Clients.StartProxies(nearProxy, farProxy)
 
 		var writers sync.WaitGroup

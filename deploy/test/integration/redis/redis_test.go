@@ -18,7 +18,6 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/testsize"
@@ -192,7 +191,7 @@ func TestRedis_MetricsCountCommands(t *testing.T) {
 func TestRedis_MetricsCountOversizedEvictions(t *testing.T) {
 	t.Parallel()
 	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
-		c.Clients.MustPut(redisformat.CacheKey(1), "1048576")
+		c.Clients.DeclareCache(protocol.DefaultMapName, 1, 1048576)
 		p := c.Clients.StartProxy(c.Admin.LoginFile("shop", ""), protocol.DefaultMapName)
 
 		overlong := strings.Repeat("k", kv.MaxKey+1)
@@ -244,7 +243,8 @@ func TestRedis_RegainsRateOnHotKey(t *testing.T) {
 			time.Sleep(15 * time.Second)
 		},
 		"dead proxy's intent": func(c *framework.Cluster) {
-			c.Admin.MustSend(http.MethodPut, "/v1/kv/understudy-redis/reservation/ef46db3751d8e999/0?ttl=3s", "x")
+			intent := kv.Op{Kind: kv.OpPut, Key: "understudy-redis/reservation/ef46db3751d8e999/0", TTL: 3 * time.Second}
+			c.Clients.Backup().Do(protocol.DefaultMapName, intent)
 			time.Sleep(3 * time.Second)
 		},
 		"failover": func(c *framework.Cluster) {

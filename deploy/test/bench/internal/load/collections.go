@@ -9,6 +9,8 @@ import (
 
 	"understudy.example/deploy/test/bench/internal/call"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/redis/collection"
+	"understudy.example/pkg/understudy"
 )
 
 // Operations on Redis collections. Each command counts as one.
@@ -81,15 +83,19 @@ func (w *worker) collectionRequest(name string) call.Request {
 	return redisWrite("BRPOP", w.op, "1")
 }
 
-// DeclareCache declares the cache of [CacheInsert] through an HTTP caller, and closes that. The cache is so small that the
-// warm-up fills it.
-func DeclareCache(ctx context.Context, c call.Caller) error {
+// DeclareCache declares the cache of [CacheInsert]. It is so small that the warm-up fills it.
+func DeclareCache(ctx context.Context, o understudy.Options) error {
 	const limit = 256 << 10
+
+	c, err := understudy.Open(o)
+	if err != nil {
+		return err
+	}
 	defer c.Close()
 
 	key := redisformat.CacheKey(insertDatabases[CacheInsert])
-	if res := c.Call(ctx, call.Request{Method: http.MethodPut, Key: key, Body: []byte(strconv.Itoa(limit))}); !res.Success() {
-		return fmt.Errorf("declare a cache: %s", res.Detail)
+	if _, err := c.Put(collection.WithRawAccess(ctx), key, []byte(strconv.Itoa(limit))); err != nil {
+		return fmt.Errorf("declare a cache: %w", err)
 	}
 	return nil
 }
