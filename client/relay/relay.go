@@ -127,6 +127,9 @@ func (r *Relay) accept(ctx context.Context, ln net.Listener, running *sync.WaitG
 	}
 }
 
+// lingerTime is how long a client has for reading its last replies, once the proxy has closed the connection.
+const lingerTime = time.Second
+
 // serve relays one connection until the proxy closes it, or ctx is done.
 func (r *Relay) serve(ctx context.Context, client net.Conn) {
 	defer client.Close()
@@ -152,11 +155,16 @@ func (r *Relay) serve(ctx context.Context, client net.Conn) {
 	commands.Go(func() {
 		copyStream(proxy, client)
 		closeWrite(proxy)
+		copyStream(io.Discard, client)
 	})
 
 	copyStream(client, proxy)
 	copyStream(io.Discard, proxy) // If the client has left, the commands that it has sent still run.
-	closeBoth()
+	_ = proxy.Close()
+
+	// Closing a socket to which the client is still sending resets it, and the client then drops its unread replies.
+	closeWrite(client)
+	_ = client.SetReadDeadline(time.Now().Add(lingerTime)) // A broken connection fails the read too.
 	commands.Wait()
 }
 

@@ -49,7 +49,7 @@ const (
 	LeaseNotFound      Code = "lease_not_found"     // the lease expired, was revoked or was never granted
 	LeaseExists        Code = "lease_exists"        // a lease with this ID already exists
 	OutOfMemory        Code = "out_of_memory"       // the map has reached its size or lease limit
-	WrongType          Code = "wrong_type"          // the value is a Redis collection or large string, which only Redis clients can use
+	WrongType          Code = "wrong_type"          // the value is a Redis collection or large string
 	SessionExpired     Code = "session_expired"     // the map can no longer deduplicate this write
 )
 

@@ -127,8 +127,8 @@ func (r *MapReport) equal(o *MapReport) bool {
 		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
 		r.Keys == o.Keys && r.Bytes == o.Bytes && r.BytesWritten == o.BytesWritten && r.BusyMS == o.BusyMS &&
 		r.Upstream == o.Upstream && r.Fault == o.Fault && r.Diverged == o.Diverged && slices.Equal(r.Peers, o.Peers) &&
-		r.DedupQuota == o.DedupQuota && r.MemoryFull == o.MemoryFull && r.MaxBytes == o.MaxBytes && r.CachedBytes == o.CachedBytes &&
-		r.OffersDeclined == o.OffersDeclined
+		r.DedupQuota == o.DedupQuota && r.MemoryFull == o.MemoryFull && r.MaxBytes == o.MaxBytes &&
+		r.CachedBytes == o.CachedBytes && r.OffersDeclined == o.OffersDeclined
 }
 
 func (c *MapConfig) id() MapID { return c.Map }

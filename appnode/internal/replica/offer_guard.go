@@ -11,8 +11,8 @@ import (
 //
 // An offered program runs in the writer. If a bug lets it exhaust the stack or loop, the node exits, and the proxy's retry
 // brings the same program to the next primary. A node therefore declines all offers for a while after its own crash, so such
-// a program costs each node one restart per cooldown. A new primary without a standby also declines them briefly. Its partner
-// may have died of the program, and can then return before the same happens here.
+// a program costs each node one restart per cooldown. A new primary without a standby also declines them briefly. Its
+// partner may have died of the program, and can then return before the same happens here.
 //
 // Nothing else bars offers, because queues are several times slower without them, and most failovers have other causes.
 
@@ -34,8 +34,8 @@ func newSuspension(reason protocol.DeclineReason, d time.Duration, wallNow time.
 	return suspension{time.Now().Add(d), protocol.OffersDeclined{Reason: reason, UntilUnixMS: wallNow.Add(d).UnixMilli()}}
 }
 
-// suspensionAfterCrash returns the rest of the cooldown. A zero crashedAt means that there was no crash, and one in the future
-// counts as wallNow.
+// suspensionAfterCrash returns the rest of the cooldown. A zero crashedAt means that there was no crash, and one in the
+// future counts as wallNow.
 func suspensionAfterCrash(crashedAt, wallNow time.Time) suspension {
 	return newSuspension(protocol.DeclineRecentCrash, crashCooldown-max(0, wallNow.Sub(crashedAt)), wallNow)
 }

@@ -54,7 +54,7 @@ func (r *Replica) primaryStatus(ctx context.Context) (*kv.TxnResult, error) {
 	return &kv.TxnResult{
 		Header:    r.published.header(view),
 		Succeeded: true,
-		Replicas:  core.Primary().MaximalSetSize(),
+		Replicas:  len(core.MapConfig().InSync), // A standby that is only entering the set may still lack writes.
 		Level:     uint32(r.opts.Level()),
 		WallClock: r.opts.WallClock(),
 	}, nil

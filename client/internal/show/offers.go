@@ -46,7 +46,8 @@ func describeDecline(node string, affected []wire.NodeMapStatus, now time.Time) 
 		return fmt.Sprintf(impact+"for another %s: %s has crashed.", scope, left, node)
 	case protocol.DeclineNoStandby:
 		return fmt.Sprintf(impact+"for up to %s: %s has just taken over, and has no standby.", scope, left, node)
-	default:
+	case protocol.DeclineDisabled:
 		return fmt.Sprintf(impact+"as long as offers-disabled is set.", scope)
 	}
+	return fmt.Sprintf(impact+"because %s declines them.", scope, node) // A later release has given the reason.
 }

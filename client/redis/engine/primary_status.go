@@ -25,7 +25,7 @@ type primaryStatus struct {
 	address  string // see [Options.PrimaryAddress]
 	askedAt  time.Time
 	offset   time.Duration // how far its clock is ahead of the proxy's
-	replicas int           // 0 if it has rejected the request, as one of 0.13.0 does
+	replicas int           // 0 if it, or a process on the way, runs 0.13.0
 }
 
 // now returns the primary's time.
@@ -53,11 +53,14 @@ func (e *Engine) syncClock(ctx context.Context, id kv.MapID) error {
 func (e *Engine) askPrimary(ctx context.Context, id kv.MapID) (*primaryStatus, error) {
 	status := &primaryStatus{address: e.options.PrimaryAddress(id), askedAt: time.Now()}
 	res, err := e.options.Service.Txn(ctx, &kv.Txn{Map: id, WantsStatus: true})
-	if err != nil && problem.CodeOf(err) != problem.BadRequest {
+	if problem.CodeOf(err) == problem.BadRequest { // A primary of 0.13.0 must still prove that it is serving.
+		res, err = e.options.Service.Txn(ctx, &kv.Txn{Map: id})
+	}
+	if err != nil {
 		return nil, err
 	}
 
-	if err == nil {
+	if !res.WallClock.IsZero() {
 		// The primary has read its clock at some moment of the request. The offset moves only as far as that proves, so a
 		// slow request does not disturb it, and it stays 0 between clocks that agree.
 		if previous := e.status.Load(); previous != nil {

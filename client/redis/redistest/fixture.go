@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/appnode/evaluator"
@@ -156,7 +155,9 @@ func (f *Fixture) close() {
 	for _, p := range f.proxies {
 		p.stopPolls()
 		p.Server.Shutdown(f.T.Context()) // The context is done, so this does not wait for clients.
-		assert.NotContains(f.T, p.Log(), `"leak":`)
+		if log := p.Log(); strings.Contains(log, `"leak":`) {
+			f.T.Errorf("the proxy has logged a leak: %s", log) // The other proxies must still be stopped.
+		}
 	}
 }
 

@@ -145,7 +145,8 @@ func TestGroups_LimitAndShareEntries(t *testing.T) {
 			jobs      []int
 		}{{"> > >", []int{5000, 5000}}, {"0 0 0", []int{15_000, 5000}}} {
 			first, second, _ := strings.Cut(c.Do("XREADGROUP GROUP g w STREAMS s empty t "+read.positions), `"t"`)
-			require.Equal(f.T, read.jobs, []int{countJobs(first), countJobs(second)})
+			delivered := []int{countJobs(first), countJobs(second)}
+			require.Equal(f.T, read.jobs, delivered)
 		}
 		for count, cursor := range map[int]int{9999: 10_000, 10_000: 10_001, 10_001: 10_001} {
 			c.Run(fmt.Sprintf(`XAUTOCLAIM s g w 0 0 COUNT %d JUSTID => ["0-%d"...`, count, cursor))

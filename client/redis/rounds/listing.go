@@ -36,7 +36,7 @@ func (x *execution) List(request executor.Listing) (page executor.KeyPage) {
 		x.Spend(int64(pageBytes))
 		return x.Err() == nil
 	}}
-	if r.snapshot.isPinned { // The names must agree with the values that the program reads.
+	if r.snapshot.isPinned || l.OnlyCounts { // The result must agree with the values that the program reads.
 		l.revision = r.Revision
 	}
 

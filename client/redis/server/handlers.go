@@ -30,7 +30,7 @@ const (
 	// immediate commands run as they arrive, even inside MULTI. The others run after all earlier commands, because they
 	// may observe those, or change how they are executed. Inside MULTI, they are rejected unless they have afterCommit.
 	immediate       handlerFlags = 1 << iota
-	afterCommit                  // inside MULTI, it runs once the transaction has committed, which its other commands cannot notice
+	afterCommit                  // inside MULTI, it runs after the commit, which the other commands cannot notice
 	keepsBatch                   // it does not wait for earlier commands, because clients send it before each of theirs
 	beforeLogin                  // the command needs no password
 	whileSubscribed              // a subscriber may send it in RESP2

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -129,5 +130,19 @@ func TestRejections_AreCountedAndLoggedWithoutData(t *testing.T) {
 		require.EqualValues(f.T, 4, f.FailedCommands.Load())
 		require.Contains(f.T, f.Log(), `"command":"set","code":"UNAVAILABLE","cause":"disk_full"`)
 		require.NotContains(f.T, f.Log(), "secret")
+	})
+}
+
+// Another client adds a key before each request of the transaction.
+func TestDBSIZE_AgreesWithOtherReadsOfTransaction(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		c := f.Connect()
+		var added atomic.Int64
+		f.Intercept(func(context.Context, *kv.Txn) error {
+			f.Write(kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", added.Add(1)), Value: "v"})
+			return nil
+		})
+		require.Contains(f.T, c.Do("MULTI", "EXISTS k1 k2", "DBSIZE", "DBSIZE", "EXEC"), "[1 1 1]")
+		require.Contains(f.T, c.Do("MULTI", "DBSIZE", "DBSIZE", "EXEC"), "[2 2]")
 	})
 }

@@ -178,7 +178,8 @@ func (s *subscriber) leave(t topic) {
 // input is read, and before any other command. Consecutive commands thus share its write.
 //
 // A publisher may rely on the count that PUBLISH returns. The client is therefore confirmed only once no proxy counts it any
-// longer, and it has been sent the messages that have counted it. If the cluster rejects either step, it is confirmed anyway.
+// longer, and it has been sent the messages that have counted it. If the cluster rejects either step, it is confirmed
+// anyway.
 func (s *subscriber) finishUnsubscribing() {
 	if len(s.leaving) > 0 {
 		_ = s.pipeline.useCluster(func() error {

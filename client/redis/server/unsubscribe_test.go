@@ -137,3 +137,16 @@ func TestUnsubscribe_IsConfirmedIfItCannotBeRecorded(t *testing.T) {
 		})
 	}
 }
+
+// The proxy's last subscription ends while the cluster fails over.
+func TestUnsubscribe_WaitsOutFailover(t *testing.T) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+		publisher, subscriber := f.AddProxy(0).Connect(), f.Connect()
+		subscriber.Do("SUBSCRIBE ch")
+		time.Sleep(100 * time.Millisecond)
+
+		f.StartOutage(1500 * time.Millisecond)
+		subscriber.Do("UNSUBSCRIBE ch")
+		require.Equal(f.T, "0", publisher.Do("PUBLISH ch x"))
+	})
+}

@@ -227,6 +227,9 @@ func (t *txnTranslator) op(r *pb.RequestOp, limit int) (kv.Op, error) {
 			op.Limit, op.At = 1, kv.Revision(q.Revision)
 		}
 		op.Key, op.End = toKeyRange(q.Key, q.RangeEnd)
+		if op.End == "" && (q.KeysOnly || q.CountOnly) { // Unlike a read, a listing may find a Redis collection.
+			op.End = kv.After(op.Key)
+		}
 		return op, checkRange(q)
 	case *pb.RequestOp_RequestTxn:
 		txn, err := t.txn(r.RequestTxn, limit)

@@ -11,8 +11,8 @@ import (
 )
 
 // Guard is the [kv.Service] behind HTTP, etcd and the Go library, whose clients know nothing of this format. It rejects the
-// writes that would corrupt a collection, and the reads that would take a root for a value. Listings and watches pass, because
-// one collection must not hide the other keys of a range.
+// writes that would corrupt a collection, and the reads that would take a root for a value. Listings and watches pass,
+// because one collection must not hide the other keys of a range.
 type Guard struct{ kv.Service }
 
 type rawKey struct{}
@@ -123,8 +123,8 @@ func checkWrites(t *kv.Txn) (err error) {
 	return err
 }
 
-// checkDeletion returns an error if a range includes internal keys. It allows the whole map, which leaves no root without its
-// pages.
+// checkDeletion returns an error if a range includes internal keys. It allows the whole map, which leaves no root without
+// its pages.
 func checkDeletion(start, end string) error {
 	first := max(start, redisformat.ReservedPrefix)
 	isOutside := !strings.HasPrefix(first, redisformat.ReservedPrefix) || !kv.Covers(start, end, first)

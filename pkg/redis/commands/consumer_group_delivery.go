@@ -8,8 +8,8 @@ import (
 	"understudy.example/pkg/redis/resp"
 )
 
-// A read of new entries or XAUTOCLAIM that exceeded the limits of a program or of a full map would fail again each time that its worker
-// repeated it. It therefore delivers fewer entries instead.
+// A read of new entries or XAUTOCLAIM that exceeded the limits of a program or of a full map would fail again each time
+// that its worker repeated it. It therefore delivers fewer entries instead.
 const (
 	maxDeliveredEntries = 10_000
 	maxDeliveredBytes   = 8 << 20

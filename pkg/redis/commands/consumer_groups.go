@@ -42,8 +42,8 @@ func openGroup(c *executor.Call, i int, name, format string) collection.Group {
 	return g
 }
 
-// idleTime returns the milliseconds since a time that another primary's clock may have given. One in the future counts by its
-// distance too, because a clock that was a year ahead would otherwise keep a job from being claimed for that long.
+// idleTime returns the milliseconds since a time that another primary's clock may have given. One in the future counts by
+// its distance too, because a clock that was a year ahead would otherwise keep a job from being claimed for that long.
 func idleTime(c *executor.Call, since int64) int64 {
 	elapsed := c.Now().UnixMilli() - since
 	return max(elapsed, -elapsed)

@@ -25,6 +25,8 @@ const (
 	// A search lists minSearchKeys keys from each start in turn, and then twice as many each time, up to maxSearchKeys.
 	minSearchKeys = 1 << 10
 	maxSearchKeys = 1 << 16
+	// maxProgramSearchKeys ends the search of a script or transaction before it exceeds the limit on that program's reads.
+	maxProgramSearchKeys = 1 << 19
 )
 
 // cursorOf returns the cursor that continues at key. It is not 0, and JavaScript can represent it.
@@ -72,7 +74,7 @@ func (t *cursorTable) resume(cursor uint64) (key string, ok bool) {
 	return key, true
 }
 
-// find returns the key at which a cursor continues a scan for pattern, or "" if that key is unknown and no longer exists.
+// find returns the key at which a cursor continues a scan for pattern, or "" if it is not found.
 func (t *cursorTable) find(c *executor.Call, cursor uint64, pattern string) string {
 	if key, ok := t.resume(cursor); ok {
 		return key
@@ -86,7 +88,12 @@ func (t *cursorTable) find(c *executor.Call, cursor uint64, pattern string) stri
 	// Each part of the range is searched only once, because the search from one start ends at the next.
 	starts := t.searchStarts(prefix)
 	positions := slices.Clone(starts)
+	searched := 0
 	for listing.Limit = minSearchKeys; len(positions) > 0; listing.Limit = min(2*listing.Limit, maxSearchKeys) {
+		if searched += listing.Limit * len(positions); searched > maxProgramSearchKeys && c.IsInProgram() {
+			break
+		}
+
 		var next []string
 		for _, listing.Start = range positions {
 			page := c.List(listing)
@@ -102,7 +109,7 @@ func (t *cursorTable) find(c *executor.Call, cursor uint64, pattern string) stri
 		positions = next
 	}
 
-	t.log.Warn().Func(logs.Sampled()).Msg("restarting Redis SCAN: its cursor is from elsewhere, and its key is gone")
+	t.log.Warn().Func(logs.Sampled()).Msg("restarting Redis SCAN: its cursor is from elsewhere, and its key was not found")
 	return ""
 }
 

@@ -140,3 +140,18 @@ func TestDbsize_SeesWritesOfItsProgram(t *testing.T) {
 			DBSIZE => 4999`)
 	})
 }
+
+// A search that went on would exceed the script's limit on reads, in every retry.
+func TestScan_StartsOverIfScriptFindsNoCursorInTime(t *testing.T) {
+	testsize.FullOnly(t)
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		for first := 0; first < 1_100_000; first += 10_000 {
+			var puts []kv.Op
+			for i := range 10_000 {
+				puts = append(puts, kv.Op{Kind: kv.OpPut, Key: fmt.Sprintf("key:%07d", first+i)})
+			}
+			f.Write(puts...)
+		}
+		require.Equal(f.T, `"key:0000000"`, f.Connect().Call("EVAL", "return redis.call('scan', 12345)[2][1]", "0"))
+	})
+}

@@ -89,7 +89,8 @@ func (c *Call) List(l Listing) KeyPage {
 func (x *Execution) addedKeys(db Database) (added int) {
 	x.Spend(int64(len(x.workspace.Items)) * elementSteps)
 	for key, it := range x.workspace.Items {
-		if number, isVisible := redisformat.DatabaseOf(key); !isVisible || Database(number) != db || it.Exists == it.Stored.Exists {
+		number, isVisible := redisformat.DatabaseOf(key)
+		if !isVisible || Database(number) != db || it.Exists == it.Stored.Exists {
 			continue
 		}
 

@@ -127,12 +127,30 @@ func (r *Recorder) Close() {
 	r.running.Wait()
 }
 
+// revoke removes the records. It waits out a failover like any request, but only for [closeTimeout] after a shutdown.
+func (r *Recorder) revoke(s *session) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var timer sync.WaitGroup
+	defer timer.Wait()
+	defer cancel()
+
+	timer.Go(func() {
+		select {
+		case <-r.closing.Done():
+			_ = wake.Sleep(ctx, closeTimeout)
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	s.revoke(ctx)
+}
+
 // run writes the records for as long as there are any.
 func (r *Recorder) run() {
 	s := &session{Options: r.options, proxy: r.id}
 	for {
 		if r.isIdle() {
-			s.revoke()
+			r.revoke(s)
 			if r.tryExit() {
 				return
 			}

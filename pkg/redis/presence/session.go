@@ -107,10 +107,8 @@ func (s *session) write(ctx context.Context, mustCheck bool) error {
 }
 
 // revoke deletes the stored records. If that fails, they expire.
-func (s *session) revoke() {
+func (s *session) revoke(ctx context.Context) {
 	if s.lease != 0 {
-		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
-		defer cancel()
 		_, _ = s.Service.Txn(ctx, &kv.Txn{Map: s.mapID, Then: []kv.Op{{Kind: kv.OpRevoke, Lease: s.lease}}})
 	}
 	s.lease = 0

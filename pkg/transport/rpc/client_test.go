@@ -182,6 +182,27 @@ func TestForward_SelectsService(t *testing.T) {
 	}
 }
 
+// A process of the previous release may be on the way until the upgrade has been finalized.
+func TestForward_AsksForStatusOnlyAtItsLevel(t *testing.T) {
+	for level, wantsStatus := range map[protocol.FeatureLevel]bool{protocol.MinLevel: false, protocol.LevelApplications: true} {
+		service := &fakeService{txn: func(_ context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
+			return &kv.TxnResult{Succeeded: txn.WantsStatus, Level: uint32(level)}, nil
+		}}
+		server := NewServer(Services{Any: service}, nil, zerolog.Nop())
+		srv := httptest.NewServer(server)
+		c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: srv.Listener.Addr().String(), Forward: true})
+
+		for _, want := range []bool{false, wantsStatus} {
+			res, err := c.Txn(t.Context(), &kv.Txn{WantsStatus: true})
+			require.NoError(t, err)
+			require.Equal(t, want, res.Succeeded)
+		}
+		c.Close()
+		server.Close()
+		srv.Close()
+	}
+}
+
 // Responses are sent in completion order, not call order.
 func TestResponse_ArrivesOutOfOrder(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {

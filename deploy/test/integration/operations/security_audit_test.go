@@ -63,7 +63,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 		for _, addr := range []string{framework.MonitorAt(c.Monitors.Followers()[0]), framework.NodeAt("app1"), framework.NodeAt("app2")} {
 			adminUser.Request("DELETE", addr+"/v1/kv?prefix=a/&yes=a/", "")
 			expect(auditEntry("bulk_delete", adminUser) + `.*object="map default, prefix \\"a/\\""`)
-			adminUser.Request("POST", addr+"/v3/kv/txn", `{"success":[{"request_delete_range":{"key":"YQ==","range_end":"eA=="}}]}`)
+			adminUser.Request("POST", addr+"/v3/kv/txn", `{"success":[{"request_delete_range":{"key":"YQ==","range_end":"bQ=="}}]}`)
 			expect(auditEntry("bulk_delete", adminUser))
 			adminUser.Request("PUT", addr+"/v1/nodes/app1/maintenance", `{"on":false}`)
 			expect(auditEntry("admin(_failed)?", adminUser) + ".*object=app1")
@@ -92,7 +92,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 				grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return tls.Dial(ctx, "tcp", addr) }))
 			require.NoError(t, err)
 			ctx := metadata.AppendToOutgoingContext(t.Context(), "token", l.Password)
-			_, _ = pb.NewKVClient(conn).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("x")})
+			_, _ = pb.NewKVClient(conn).DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("m")})
 			expect(auditEntry(kind, l))
 			_, _ = pb.NewAuthClient(conn).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: l.Password, Password: l.Name})
 			expect(`audit=login_failed user= `)

@@ -206,14 +206,18 @@ func TestRedisCollections_AreLinearizableUnderFaults(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			h := new(redisHistory)
-			framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
+
+			// Only the proxies have tiny pages, so a collection that the primary has written last may have none.
+			inProxies := seed%2 == 0
+			o := framework.Options{Nodes: 2, Secret: true, Settings: func(s *protocol.Settings) { s.OffersDisabled = inProxies }}
+			framework.WithCluster(t, o, func(t *testing.T, c *framework.Cluster) {
 				lib := c.Clients.Library()
 				defer lib.Close()
 				h.recordCollections(c, rand.New(rand.NewPCG(seed, 0)), func() { auditPages(t, lib) })
 
 				time.Sleep(time.Minute)
 				livePages, orphans := auditPages(t, lib)
-				require.Positive(t, livePages)
+				require.True(t, livePages > 0 || !inProxies, "no collection has pages")
 				require.Empty(t, orphans)
 			})
 

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/proxy"
@@ -70,7 +69,9 @@ func (c offerCluster) rejectNextBatch() {
 		for start := time.Now(); disk.Calls(journalWrite) == calls && time.Since(start) < time.Second; {
 			time.Sleep(streamTick / 4)
 		}
-		assert.Greater(c.T, disk.Calls(journalWrite), calls, "no batch was rolled back")
+		if disk.Calls(journalWrite) == calls {
+			c.T.Error("no batch was rolled back")
+		}
 		disk.Heal(journalWrite)
 	})
 }
