@@ -558,7 +558,7 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		{StandbyRead{}, 3},
 		{rounds{}, 4}, // lastFastRoundAt stays zero here
 		{appendTimes{}, 1},
-		{protocol.MapConfig{}, 17}, // the state machine ignores Hidden and CrashedAt; AsyncStandbys stays empty here
+		{protocol.MapConfig{}, 18}, // the state machine ignores Limit, Hidden and CrashedAt; AsyncStandbys stays empty here
 		{registry.NodeEntry{}, 11}, // Build and Async stay empty here
 		{registry.Registry{}, 18},  // fields from RebuildEpoch onward stay empty here
 	} {

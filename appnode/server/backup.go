@@ -72,7 +72,7 @@ func (a *clusterAPI) localInventory() (wire.Inventory, error) {
 		}
 	} else {
 		for _, lr := range a.replicas.All() {
-			reg.Maps[lr.ID] = protocol.MapConfig{Name: lr.Name}
+			reg.Maps[lr.ID] = protocol.MapConfig{Name: lr.Name, Limit: a.reporter.memory.storedLimit(lr.ID)}
 		}
 	}
 	out := endpoint.BuildInventory(reg)

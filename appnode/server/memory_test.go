@@ -18,10 +18,10 @@ func TestMemoryLimits_FlagsOverrideDerivedValues(t *testing.T) {
 
 	// The surcharge never takes what --max-bytes allows.
 	o.MaxBytes = 40 << 20
-	want.MaxSurcharge = 10 << 20
+	want.PerMap, want.MaxSurcharge = 40<<20, 10<<20
 	require.Equal(t, want, o.memoryLimits())
 	o.MaxBytes = 60 << 20
-	want.Maps, want.MaxSurcharge = 60<<20, 0
+	want.Maps, want.PerMap, want.MaxSurcharge = 60<<20, 60<<20, 0
 	require.Equal(t, want, o.memoryLimits())
 
 	o.MaxBytes = 0

@@ -62,8 +62,8 @@ var statusMetrics = []struct {
 
 	{"watchers", "Open watches on this node.", []string{"map"}},
 	{"map_keys", "Number of keys in the map, including the internal keys of Redis data.", []string{"map"}},
-	{"map_bytes", "Memory used by the map, as counted toward --max-bytes.", []string{"map"}},
-	{"map_limit_bytes", "Value of --max-bytes; absent if unlimited.", []string{"map"}},
+	{"map_bytes", "Memory used by the map, as counted toward its limit.", []string{"map"}},
+	{"map_limit_bytes", "The lowest of the map's limit and its members' --max-bytes; absent if unlimited.", []string{"map"}},
 	{"cache_bytes", "Memory used by the Redis databases that are declared as caches.", []string{"map"}},
 	{"dedup_cache_entries", "Sessions and idempotency keys in the deduplication cache.", []string{"map", "kind"}},
 	{"dedup_cache_bytes", "Size of the deduplication cache.", []string{"map"}},

@@ -36,6 +36,7 @@ type reporter struct {
 	peers    *peerWatcher
 	disk     *diskWatcher
 	requests *requestCounters
+	memory   *memoryTracker
 
 	monitorPorts *daemon.PortProbe
 	proxies      *proxywatch.Watcher
@@ -163,6 +164,9 @@ func (r *reporter) addMapReports(report *protocol.NodeReport) {
 			status = lr.Replica.Status()
 		}
 		status.Name = lr.Name
+		if status.Version == 0 {
+			status.Limit = r.memory.storedLimit(lr.ID)
+		}
 		report.Maps = append(report.Maps, status)
 	}
 	report.State = r.overallState(report.Maps)

@@ -58,8 +58,10 @@ func TestMap_ListsCreatesAndDeletes(t *testing.T) {
 	f.on("POST /v1/maps", wire.MapResponse{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
 	require.Equal(t, result{problem.ExitOK, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
 	f.on("DELETE /v1/maps/users", wire.MapResponse{Name: "users"})
+	f.on("GET /v1/users", wire.Users{})
+	f.on("GET /v1/status", wire.Cluster{Leader: "m1"})
 	require.Equal(t, result{problem.ExitOK, "deleted map users and all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
-	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
+	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "GET /v1/status", "GET /v1/users", "DELETE /v1/maps/users?yes=users"}, f.requests())
 }
 
 func TestEvents_IncludeMapName(t *testing.T) {

@@ -40,6 +40,9 @@ var sampleArguments = map[string][]string{
 	"lock":               {"k -- true"},
 	"map create":         {"shop", "orders --if-not-exists"},
 	"map delete":         {"orders --yes orders"},
+	"map copy":           {"default staging"},
+	"map set":            {"orders --limit 1MiB"},
+	"map usage":          {"default"},
 	"monitor add":        {"m2 m2:8080"},
 	"monitor remove":     {"m2"},
 	"node admit":         {"app1"},
@@ -149,6 +152,9 @@ func newPermissiveMonitor(t *testing.T) *fakeMonitor {
 		Metadata: protocol.BackupMetadata{Settings: protocol.DefaultSettings()},
 		Maps:     []wire.MapSource{{Name: "default"}},
 	})
+
+	f.on("GET "+wire.PathMapBackup+"/default", wire.Inventory{Maps: []wire.MapSource{{Name: "default"}}})
+	f.on("POST "+wire.PathRestore, wire.MapResponse{Map: ordersID})
 
 	f.on(anyOtherCall, "{}")
 	return f

@@ -196,8 +196,8 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: Map {{ $labels.map }} on {{ $labels.instance }} of {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of --max-bytes.
-          description: At 100%, writes that add data are rejected. Delete keys, or restart one node after the other with more memory and a higher --max-bytes.
+          summary: Map {{ $labels.map }} on {{ $labels.instance }} of {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of its limit.
+          description: At 100%, writes that add data are rejected. Delete keys, or raise the limit with `understudy map set`, unless it is a node's --max-bytes.
           runbook: /usr/share/understudy/docs/troubleshooting.md#understudymapnearlimit
       - alert: UnderstudyDedupCacheNearlyFull
         # The cache's size is no measure, because a client is rejected when it has filled 60 % of the cache, or less.

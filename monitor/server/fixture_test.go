@@ -92,6 +92,7 @@ func route(process daemon.Options, o apiOptions) *endpoint.Router {
 		Metrics: echoHandler("metrics"), Data: echoHandler("data"),
 	})
 	o.Admin, o.Requests = admin.Index(), newRequestTotals(func() []wire.MonitorReport { return nil })
+	o.AddGrowth = func(wire.Cluster) {}
 	addRoutes(r, o)
 	admin.Route(r, admin.Options{Membership: new(localLeader)}) // The tests never call these routes.
 	return r

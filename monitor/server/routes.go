@@ -74,7 +74,8 @@ type apiOptions struct {
 	Raft        http.Handler  // accepts Raft connections from other monitors
 	Users       *access.Users // authorizes access to maps; nil allows everything
 	Requests    *requestTotals
-	Admin       string // index lines for the admin requests
+	Admin       string             // index lines for the admin requests
+	AddGrowth   func(wire.Cluster) // completes the status
 
 	OnLibraryFailures func(n uint64) // called for each report of the Go library
 }
@@ -88,6 +89,7 @@ type api struct {
 	membership  apiMembership
 	requests    *requestTotals
 	receiver    heartbeat.Receiver
+	addGrowth   func(wire.Cluster)
 
 	proxyReports      proxyreports.Store
 	onLibraryFailures func(n uint64)
@@ -98,6 +100,7 @@ type api struct {
 func addRoutes(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	a.onLibraryFailures = o.OnLibraryFailures
+	a.addGrowth = o.AddGrowth
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
 	r.Get(wire.PathClusterStatus, serveValue(a, a.status))
@@ -149,7 +152,11 @@ func serveResult[A any](a *api, get func() (A, error)) http.HandlerFunc {
 
 // maps lists the maps that the user may read.
 func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
-	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapStatus) bool {
+	status := a.status()
+	if a.users.CheckReadAll(r.Context()) == nil { // A grant for a map does not reveal from where it is used.
+		addProxyHosts(status)
+	}
+	return slices.DeleteFunc(status.Maps, func(m wire.MapStatus) bool {
 		return a.users.CheckRead(r.Context(), m.Map) != nil
 	}), nil
 }

@@ -128,7 +128,8 @@ func (r *MapReport) equal(o *MapReport) bool {
 		r.Keys == o.Keys && r.Bytes == o.Bytes && r.BytesWritten == o.BytesWritten && r.BusyMS == o.BusyMS &&
 		r.Upstream == o.Upstream && r.Fault == o.Fault && r.Diverged == o.Diverged && slices.Equal(r.Peers, o.Peers) &&
 		r.DedupQuota == o.DedupQuota && r.MemoryFull == o.MemoryFull && r.MaxBytes == o.MaxBytes &&
-		r.CachedBytes == o.CachedBytes && r.OffersDeclined == o.OffersDeclined
+		r.CachedBytes == o.CachedBytes && r.OffersDeclined == o.OffersDeclined && r.Limit == o.Limit &&
+		r.InternalKeys == o.InternalKeys
 }
 
 func (c *MapConfig) id() MapID { return c.Map }
@@ -139,6 +140,6 @@ func (c *MapConfig) equal(o *MapConfig) bool {
 		c.Primary == o.Primary && slices.Equal(c.InSync, o.InSync) && maps.Equal(c.Addresses, o.Addresses) &&
 		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.InMaintenance, o.InMaintenance) &&
 		slices.Equal(c.Members, o.Members) && slices.Equal(c.AsyncStandbys, o.AsyncStandbys) &&
-		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Pinned == o.Pinned &&
+		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Pinned == o.Pinned && c.Limit == o.Limit &&
 		c.DegradedFailoverAt.Equal(o.DegradedFailoverAt)
 }

@@ -69,6 +69,17 @@ func (s *state) CacheEntryBytes() (bytes int64) {
 	return bytes
 }
 
+// InternalKeys returns the number of keys that the Redis layer hides from its clients.
+func (s *state) InternalKeys() int {
+	countPrefix := func(prefix string) int { return count(s.tree, prefix, kv.PrefixEnd(prefix)) }
+
+	internal := countPrefix(redisformat.ReservedPrefix)
+	for database := 1; database < redisformat.NumDatabases && internal > 0; database++ {
+		internal -= countPrefix(redisformat.DatabaseFolder(database).KeyPrefix())
+	}
+	return internal
+}
+
 // mayDeclareCache reports whether a change to key requires [content.declareCaches].
 func mayDeclareCache(key string) bool { return strings.HasPrefix(key, redisformat.CachePrefix) }
 
@@ -200,7 +211,7 @@ func (p *packed) footprint() int64 {
 	}
 
 	e := p.unpack()
-	return entryBytes(&e) + p.ttlBytes()
+	return EntryBytes(&e) + p.ttlBytes()
 }
 
 // ttlBytes returns the bytes of an entry's deadline, or 0 if it has none or p is nil.

@@ -99,7 +99,7 @@ func TestCall_AppliesNothingIfWritesAreRejected(t *testing.T) {
 	} {
 		p, _ := newCallPair(t, returning("v", writes...))
 		p.fill("page", maxCallWriteSteps/changeSteps, 0)
-		p.primary.LimitBytes(p.primary.Bytes() + 1000)
+		p.primary.LimitBytes(p.primary.Bytes()+1000, "--max-bytes")
 
 		before := p.primary.Revision()
 		eval := p.execute(callTxn(1, false))

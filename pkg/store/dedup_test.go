@@ -50,7 +50,7 @@ func TestDedup_ExecutesExactlyOnce(t *testing.T) {
 		for _, id := range []kv.ID{serial(1, 1), {Key: "mine"}} {
 			t.Run(name+"/"+id.Key, func(t *testing.T) {
 				m := NewMap()
-				m.LimitBytes(2000)
+				m.LimitBytes(2000, "--max-bytes")
 				err := m.ApplyProfile(at(1, 1), []byte(`{"initial": {"id": "1", "a": "1", "gone": "x"}, "read_only": ["id"]}`))
 				require.NoError(t, err)
 				first := execute(t, m, withID(id, tc.txn))
@@ -63,7 +63,7 @@ func TestDedup_ExecutesExactlyOnce(t *testing.T) {
 				write(t, m, del("a"), put("absent", "there now"), put("gone", "back"))
 				err = m.ApplyProfile(at(1, seq+2), []byte("{}"))
 				require.NoError(t, err)
-				m.LimitBytes(0)
+				m.LimitBytes(0, "--max-bytes")
 
 				before := m.ReadView()
 				retry := execute(t, m, withID(id, tc.txn))
@@ -219,7 +219,7 @@ func TestDedup_DerivedMapHasSeparateCosts(t *testing.T) {
 	m := NewMap()
 	send(m, "kept")
 	view, ann := m.ReadView(), m.dedup.keys.oldest().client
-	next := view.Map(0)
+	next := view.Map()
 	send(next, "dropped")
 	require.EqualValues(t, 2*MinDedupEntryCost, next.dedup.costs.forClient(ann))
 	require.EqualValues(t, MinDedupEntryCost, view.dedup.costs.forClient(ann))
@@ -506,11 +506,11 @@ func (f *dedupFixture) restart() {
 		require.NoError(f.t, err)
 		f.m.dedup.limits = f.limits
 	case 1:
-		f.m = f.m.ReadView().Map(f.m.maxBytes)
+		f.m = reopen(f.m)
 	case 2:
 		view := f.m.ReadView()
 		defer func() { f.requireMatchesModel(&view.dedup) }() // read views are immutable
-		old = f.m.ReadView().Map(f.m.maxBytes)
+		old = reopen(f.m)
 	}
 	for i := range 30 { // must not affect f.m
 		id := kv.ID{Session: kv.SessionID{99}, StartSeq: old.position.Seq, Serial: uint64(i + 1)}

@@ -198,5 +198,5 @@ func (m *Map) move(p *packed) {
 	moved := pack(&e, p.deadline())
 	m.tree.Set(moved)
 	m.reindex(e.Key, p, moved)
-	m.replacedBytes += entryBytes(&e)
+	m.replacedBytes += EntryBytes(&e)
 }

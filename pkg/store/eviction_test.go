@@ -38,7 +38,7 @@ func evict(t *testing.T, m *Map, budget EvictionBudget) (gone []string) {
 		return nil
 	}
 
-	before, standby := contents(&m.state), m.ReadView().Map(0)
+	before, standby := contents(&m.state), m.ReadView().Map()
 	for _, e := range evictions {
 		pos := at(m.position.Epoch, m.position.Seq+1)
 		eval, record, err := m.Execute(newTxn(e.Ops...), pos, int64(pos.Seq), nil)
@@ -248,7 +248,7 @@ func TestEvictions_StayWithinDeclaredDatabases(t *testing.T) {
 				pos := at(m.position.Epoch+1, m.position.Seq+1)
 				require.NoError(t, m.ApplyEpochStart(pos, AppendFork(nil, before.Revision())))
 			case 1:
-				m = before.Map(0)
+				m = before.Map()
 			}
 
 			// The maintained index agrees with the model, and with one that is built from a snapshot.
@@ -269,7 +269,7 @@ func TestEvictions_StayWithinDeclaredDatabases(t *testing.T) {
 func TestFullMap_AcceptsCacheDeclarationAndLock(t *testing.T) {
 	reject := func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "full") }
 	for name, fill := range map[string]func(*Map){
-		"max-bytes": func(m *Map) { m.LimitBytes(1) },
+		"max-bytes": func(m *Map) { m.LimitBytes(1, "--max-bytes") },
 		"budget":    func(m *Map) { m.SetQuota(Quota{Bytes: 1, Reject: reject}) },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -22,7 +22,7 @@ func newPopulatedDisk(t *testing.T) *memdisk.Disk {
 	require.NoError(t, err)
 	for _, err := range []error{
 		d.SetMap(0, "default"), d.SetMap(1, "orders"), d.SetAcceptedEpoch(0, 3), d.SetMonitors([]string{"m1:1"}),
-		d.SetUsers(protocol.Users{Version: 1}), d.SetFeatureLevel(1), d.SetMemoryLimits(nil),
+		d.SetUsers(protocol.Users{Version: 1}), d.SetFeatureLevel(1), d.SetMemoryLimits(MemoryLimits{}),
 		d.Close(),
 	} {
 		require.NoError(t, err)

@@ -39,6 +39,8 @@ type Options struct {
 	Installed func() map[proxyunit.Instance]proxyunit.Proxy
 	// Users returns the cluster's users.
 	Users func() []protocol.User
+	// IsDeleted reports whether a map is known not to exist.
+	IsDeleted func(protocol.MapID) bool
 	// Dial connects to an address of this machine, without TLS.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Read reads from the cluster through the node. If that fails too, the cluster or the host is at fault, and not a proxy.
@@ -154,10 +156,25 @@ func (w *Watcher) publish(histories map[string]*history) {
 	var statuses []wire.ProxyStatus
 	for _, name := range slices.Sorted(maps.Keys(histories)) {
 		if h := histories[name]; h.isInstalled || h.state == wire.ProxyMissing {
-			statuses = append(statuses, wire.ProxyStatus{Name: name, State: h.state, Relay: relayAccess(h.proxy)})
+			status := wire.ProxyStatus{Name: name, State: h.state, Relay: relayAccess(h.proxy)}
+			if h.state.IsFault() {
+				status.DeletedMap = w.deletedMap(name)
+			}
+			statuses = append(statuses, status)
 		}
 	}
 	w.statuses.Store(&statuses)
+}
+
+// deletedMap returns the name of a proxy's map if that has been deleted, and otherwise "".
+func (w *Watcher) deletedMap(proxy string) string {
+	for _, u := range w.opts.Users() {
+		isOwn := u.Name == proxyunit.User(proxy, w.opts.Node) || u.Name == proxy
+		if isOwn && len(u.Grants) == 1 && u.Grants[0].Map != protocol.AllMaps && w.opts.IsDeleted(u.Grants[0].MapID) {
+			return u.Grants[0].Map
+		}
+	}
+	return ""
 }
 
 func relayAccess(p proxyunit.Proxy) wire.RelayAccess {

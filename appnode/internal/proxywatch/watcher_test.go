@@ -81,7 +81,8 @@ func withMachine(t *testing.T, test func(t *testing.T, m *machine)) {
 			respond:   respondWith(http.StatusOK, "first"),
 		}
 		m.Watcher = New(Options{
-			Node: "app1", BootID: "boot", Dial: m.dial,
+			IsDeleted: func(protocol.MapID) bool { return false },
+			Node:      "app1", BootID: "boot", Dial: m.dial,
 			Installed: locked(m, &m.installed), Users: locked(m, &m.users), Read: locked(m, &m.readErr),
 		})
 		go m.Run(t.Context())

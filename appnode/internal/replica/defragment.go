@@ -37,7 +37,7 @@ func (r *Replica) defragment() {
 		epoch.mayDefragment.Store(true)
 		epoch.wake.Notify()
 	case isStandby:
-		m := r.published.view.Load().Map(r.opts.MaxBytes)
+		m := r.published.view.Load().Map()
 		for range maxDefragmentSteps {
 			if view := r.records.defragment(m); view == nil {
 				return

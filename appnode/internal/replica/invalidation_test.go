@@ -51,7 +51,7 @@ func TestInvalidation_CoversInstalledSnapshot(t *testing.T) {
 	withDistantPair(t, func(t *testing.T, _ *fixture, _, b *member) {
 		isCurrent := b.cacheKey()
 		core := b.replica.core.lock()
-		b.replica.records.reset(core, b.state().Map(0))
+		b.replica.records.reset(core, b.state().Map())
 		core.unlock()
 		require.False(t, isCurrent())
 	})

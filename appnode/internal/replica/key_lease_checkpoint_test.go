@@ -190,7 +190,8 @@ func TestLeaseRecords_IgnoreMemoryLimit(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		synctest.Wait()
-		a.replica.primary.current.latest.LimitBytes(1)
+		account := a.replica.published.memory
+		account.update(func() { account.limit = 1 })
 		require.Equal(t, problem.OutOfMemory, (<-a.sendAsync(put("l", "v"))).code())
 		require.NoError(t, a.renew(id))
 	})

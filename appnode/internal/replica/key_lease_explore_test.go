@@ -106,7 +106,7 @@ func (l *lockState) must(err error) {
 
 // write appends one record.
 func (l *lockState) write(apply func(*store.Map, protocol.Position) error) *store.Map {
-	m := l.latest().Map(0)
+	m := l.latest().Map()
 	l.must(apply(m, protocol.Position{Epoch: l.epoch, Seq: m.Position().Seq + 1}))
 	l.states = append(slices.Clip(l.states), m.ReadView())
 	return m
@@ -200,7 +200,7 @@ func (l *lockState) beginEpoch(states []*store.ReadView, fork []byte) {
 	l.states, l.epoch = states, l.epoch+1
 	l.responseLost, l.grantPending = l.responseLost || l.grantPending, false
 	l.recordQueued = l.recordQueued && l.disabledRule == ruleOwnEpoch
-	l.clock.resume(l.latest().Map(0), l.time())
+	l.clock.resume(l.latest().Map(), l.time())
 	m := l.write(func(m *store.Map, pos protocol.Position) error { return m.ApplyEpochStart(pos, fork) })
 	if fork != nil {
 		l.clock.restartAll(m, l.time())
@@ -307,7 +307,7 @@ func primaryEvents() []lockEvent {
 			return hasAnnLease(s.latest()) && spend(&s.budget.faults)
 		}, func(s *lockState) {
 			s.clock.remove(annLease)
-			s.clock.rollBack(s.latest().Map(0), []kv.LeaseID{annLease}, s.time())
+			s.clock.rollBack(s.latest().Map(), []kv.LeaseID{annLease}, s.time())
 			if l, t := s.latest().LeaseTime(annLease), s.clock.leases[annLease]; l.Started && s.disabledRule == ruleRollback {
 				t.startedAt = l.Start
 				s.clock.set(annLease, t)

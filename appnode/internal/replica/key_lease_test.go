@@ -603,7 +603,7 @@ func TestRestore_ExpiresWhenAbandoned(t *testing.T) {
 				_, err := a.replica.Txn(t.Context(), &kv.Txn{Then: []kv.Op{(&kv.Restore{Step: step, ID: 1, Replace: true}).Op()}})
 				require.NoError(t, err)
 			}
-			m := a.state().Map(0)
+			m := a.state().Map()
 			require.Zero(t, abandonedRestore(m, &mapClock{m.MapTime(), time.Now().Add(-restoreTimeout)}))
 			require.Equal(t, wantExpired, abandonedRestore(m, &mapClock{m.MapTime() + 1, time.Now().Add(-restoreTimeout)}) == 1)
 		})

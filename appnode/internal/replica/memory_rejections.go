@@ -24,7 +24,7 @@ const (
 
 // memoryLimit is a limit on a map's growth.
 type memoryLimit struct {
-	node  protocol.UUID // the member whose budget it is; empty for --max-bytes
+	node  protocol.UUID // the member whose budget it is; empty for the map's own limit
 	bytes int64
 	free  int64 // may be negative
 }
@@ -35,8 +35,9 @@ func (a *memoryAccount) tightestLimit() memoryLimit {
 	defer a.table.mu.Unlock()
 
 	tightest := memoryLimit{free: math.MaxInt64}
-	if view := a.latestView(); view != nil && a.opts.MaxBytes > 0 {
-		tightest = memoryLimit{bytes: a.opts.MaxBytes, free: a.opts.MaxBytes - view.Bytes()}
+	maxBytes, _ := a.ownLimit()
+	if view := a.latestView(); view != nil && maxBytes > 0 {
+		tightest = memoryLimit{bytes: maxBytes, free: maxBytes - view.Bytes()}
 	}
 
 	for _, h := range a.hosts {
@@ -85,7 +86,7 @@ func (e *primaryEpoch) memoryFull(now time.Time) protocol.MemoryFull {
 	if r == nil || now.Sub(r.last) > min(max(r.last.Sub(r.first), minRejectionReport), maxRejectionReport) {
 		return protocol.MemoryFull{}
 	}
-	if e.published.memory.tightestLimit().bytes > r.report.Limit { // The operator has raised it.
+	if limit := e.published.memory.tightestLimit().bytes; limit == 0 || limit > r.report.Limit { // It has been raised.
 		return protocol.MemoryFull{}
 	}
 	return r.report

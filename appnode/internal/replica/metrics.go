@@ -256,7 +256,7 @@ type Stats struct {
 
 	Watchers               int
 	Keys                   int
-	StateBytes, StateLimit int64 // as counted by --max-bytes; a limit of 0 means unlimited
+	StateBytes, StateLimit int64 // a limit of 0 means unlimited
 	Sessions, RequestKeys  int   // sessions and idempotency keys in the deduplication cache
 	DedupBytes, DedupLimit int64 // the cache's usage, and the budget left to it by other maps
 	JournalBytes           int64 // journal growth since the snapshot loaded at startup
@@ -280,7 +280,7 @@ func (r *Replica) Stats() Stats {
 	view := r.published.view.Load()
 	stats := Stats{
 		ContactAge: -1, Connected: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
-		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes,
+		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.published.memory.maxBytes(),
 		JournalBytes: r.records.writtenBytes.Load(), LastScrub: r.scrubber.lastScrub.load(),
 	}
 	stats.Sessions, stats.RequestKeys = view.RequestIDCounts()

@@ -38,8 +38,6 @@ type Options struct {
 	Profile []byte
 	// Async indicates that the node is an asynchronous standby, whose link to the primary may be slow.
 	Async bool
-	// MaxBytes limits the size of the map. Zero means no limit.
-	MaxBytes int64
 	// DedupBytes limits this map's deduplication cache regardless of its members' memory. Zero means
 	// no such limit. Tests set it.
 	DedupBytes int64

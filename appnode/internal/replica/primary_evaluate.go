@@ -39,6 +39,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 
 	// These limits depend on the node's other maps, so refresh them for each batch.
 	e.latest.LimitTombstoneBytes(e.published.memory.deletionsLimit())
+	e.latest.LimitBytes(e.published.memory.namedMaxBytes())
 	e.latest.SetQuota(e.published.memory.quotas()...)
 	e.latest.SetReserve(e.published.memory.reserve())
 	e.latest.LimitDedupCache(e.published.memory.dedupBudget())

@@ -187,7 +187,7 @@ func TestSnapshot_CountsCopiedValues(t *testing.T) {
 func TestApplyBudget_ChargesCopiedValues(t *testing.T) {
 	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		a.write("session", strings.Repeat("v", 1<<20))
-		m := a.state().Map(0)
+		m := a.state().Map()
 		for range 3 {
 			op := kv.Op{Kind: kv.OpPut, Key: "session", KeepValue: true, TTL: time.Hour}
 			require.NoError(t, a.send(t.Context(), &kv.Txn{Then: []kv.Op{op}}).err)

@@ -35,8 +35,10 @@ func (r *Replica) Status() protocol.MapReport {
 	}
 	view := r.published.view.Load()
 	s.Keys, s.Bytes = view.Len(), view.Bytes()
-	if s.Role == protocol.RolePrimary && r.opts.MaxBytes > 0 {
-		s.MaxBytes = r.opts.MaxBytes
+	s.Limit = core.MapConfig().Limit
+	if s.Role == protocol.RolePrimary {
+		s.MaxBytes = r.published.memory.maxBytes()
+		s.InternalKeys = view.InternalKeys()
 		s.CachedBytes = view.CacheEntryBytes()
 	}
 	outOfSync := s.State == protocol.StateCatchingUp || s.State == protocol.StateAsync

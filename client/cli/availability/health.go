@@ -22,7 +22,8 @@ import (
 
 // healthCommand implements health.
 type healthCommand struct {
-	proxy string // address
+	proxy            string // address
+	allowMaintenance bool
 }
 
 func (c *healthCommand) Spec() framework.Spec {
@@ -47,6 +48,7 @@ cluster secret is set, it exits with 0 if that proxy serves, and otherwise 3.`,
 
 func (c *healthCommand) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.proxy, "prefer-proxy", "", "ask the proxy at `HOST:PORT`, if there is one")
+	f.BoolVar(&c.allowMaintenance, "allow-maintenance", false, "tolerate another node's maintenance for four hours")
 }
 
 func (c *healthCommand) check(line framework.CommandLine) error {
@@ -92,6 +94,9 @@ func (c *healthCommand) Run(ctx context.Context, s framework.Session) error {
 	}
 
 	report := health.Assess(status, health.Process{Name: self.Name, Reason: self.Reason}, readErr)
+	if c.allowMaintenance {
+		report = report.AllowMaintenance()
+	}
 	if s.JSON {
 		err = show.JSON(s.Stdout, report)
 	} else {

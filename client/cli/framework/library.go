@@ -3,15 +3,19 @@ package framework
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/addrlist"
+	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/understudy"
 )
 
@@ -29,6 +33,27 @@ func (s Session) OpenLibrary() (*understudy.Client, error) {
 	o := s.LibraryOptions()
 	o.RequestTimeout = s.Timeout
 	return understudy.Open(o)
+}
+
+// OpenForBackup returns the connections that a backup or restore needs, and a function that closes them.
+func (s Session) OpenForBackup(progress *show.Progress) (backup.Cluster, func(), error) {
+	c, err := s.OpenLibrary()
+	if err != nil {
+		return backup.Cluster{}, nil, err
+	}
+
+	return backup.Cluster{
+		Primary:  c.Service,
+		Progress: progress.Show,
+		Standby:  rpc.ClientOptions{Dial: s.Login.Dial, Authorization: s.Login.Authorization},
+		Request: func(ctx context.Context, method, path string, req, response any) error {
+			body, err := admin.Send[json.RawMessage](ctx, s.Monitors, method, path, req)
+			if err != nil {
+				return err
+			}
+			return json.Unmarshal(body, response)
+		},
+	}, func() { c.Close() }, nil
 }
 
 // WithMap calls fn with a client for the map name, or for the default map if name is empty.

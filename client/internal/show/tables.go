@@ -5,35 +5,10 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
-
-// Maps prints the maps in current. Write rates are computed against before, which was sampled elapsed earlier.
-func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) error {
-	writes := map[protocol.MapID]protocol.Seq{}
-	for _, m := range before {
-		writes[m.Map] = m.Size.Writes
-	}
-	t := newTable(w, "MAP", "PRIMARY", "IN SYNC", "KEYS (INCL. INTERNAL)", "SIZE", "WRITES/S")
-	for _, m := range current {
-		rate := 0.0
-		if prev, ok := writes[m.Map]; ok && m.Size.Writes >= prev {
-			rate = float64(m.Size.Writes-prev) / elapsed.Seconds()
-		}
-		if m.Hidden {
-			m.Name += " (restore unfinished)"
-		}
-		if m.Pinned {
-			m.Primary += " (pinned)"
-		}
-		t.row(m.Name, orNone(m.Primary), strings.Join(m.InSync, ", "),
-			fmt.Sprint(m.Size.Keys), protocol.FormatSize(m.Size.Bytes), fmt.Sprintf("%.0f", rate))
-	}
-	return t.flush()
-}
 
 // Settings prints the cluster's settings.
 func Settings(w io.Writer, all []protocol.Setting) error {

@@ -225,7 +225,7 @@ func (c Cluster) saveMap(
 		return saved, false, err
 	}
 
-	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: saved.Keys, MaybeStale: maybeStale}
+	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: saved.Keys, MaybeStale: maybeStale, Limit: m.Limit}
 	err = w.writeMap(line, c.withProgress("saving", line, saved.countInternal(omitted.omit(entries))))
 	saved.OmittedCaches = omitted.databases()
 	return saved, maybeStale, err

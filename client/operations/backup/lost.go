@@ -215,7 +215,8 @@ func (r *restore) swapHidden(ctx context.Context, s *stage) error {
 	if err := s.step(ctx, kv.StepSwap); err != nil {
 		return err
 	}
-	return r.finishMaps(ctx, wire.EndRestore{Regrant: r.mapsToRegrant(s)}, s)
+	defer clear(r.limits)
+	return r.finishMaps(ctx, wire.EndRestore{Regrant: r.mapsToRegrant(s), Limits: r.limits}, s)
 }
 
 // freeStagingMap prepares an existing map for staging and returns its revision. It gives a lost map a primary, and moves any

@@ -28,6 +28,8 @@ type Target struct {
 	// Replace allows overwriting the keys of Map, or of the default map if Map is empty. The previous keys are retained
 	// in a new map.
 	Replace bool
+	// dropPrevious makes Replace delete the previous keys instead.
+	dropPrevious bool
 	// IgnoreAge restores each key that has a deadline with the TTL that it had left in the backup. Otherwise it keeps
 	// its expiry time, and is skipped if that has passed.
 	IgnoreAge bool
@@ -80,6 +82,7 @@ type restore struct {
 	emptied   []string // maps that were force-failed-over but not yet filled
 
 	users    []protocol.BackupUser // cluster users at the start
+	limits   map[string]int64      // to set once their maps have their keys
 	progress progress
 	notes    []string // for [Result.Notes]
 }
@@ -88,7 +91,7 @@ type restore struct {
 // verified. Errors state what was changed, if anything. Once the commit has started, canceling ctx does not interrupt
 // it. With [Target.Force], each map becomes visible as soon as its own keys are verified.
 func (c Cluster) Restore(ctx context.Context, src io.Reader, t Target) (Result, error) {
-	r := &restore{Cluster: c, Target: t, existing: map[string]protocol.MapID{}}
+	r := &restore{Cluster: c, Target: t, existing: map[string]protocol.MapID{}, limits: map[string]int64{}}
 	if err := r.open(ctx, src); err != nil {
 		return Result{}, nothingRestored(err)
 	}
@@ -113,7 +116,9 @@ func (c Cluster) Restore(ctx context.Context, src io.Reader, t Target) (Result, 
 			out.Notes = append(out.Notes, s.cacheNotes()...)
 		}
 	}
-	out.noteExpiredKeys()
+	if !r.dropPrevious { // A copy is not old, so its keys have only just expired.
+		out.noteExpiredKeys()
+	}
 	return out, nil
 }
 
@@ -134,6 +139,9 @@ func (r *restore) run(ctx context.Context) error {
 	// The two commit steps must not be separated by a cancellation.
 	if err := r.commit(context.WithoutCancel(ctx)); err != nil {
 		return err
+	}
+	if r.dropPrevious && r.visible != nil {
+		return r.visible.dropPrevious(context.WithoutCancel(ctx))
 	}
 	if r.retained == nil {
 		return nil
@@ -215,6 +223,10 @@ func (r *restore) recoverInterrupted(ctx context.Context) (kv.Revision, error) {
 	}
 	if !page.Details.Stage.Swapped || !r.Replace || r.wasRestored(name, page.Revision) {
 		return page.Revision, nil
+	}
+	if r.dropPrevious {
+		interrupted := &stage{Name: name, cluster: r.Cluster, mapID: r.existing[name], restoreID: page.Details.Stage.ID}
+		return page.Revision, nothingRestored(interrupted.step(ctx, kv.StepRelease))
 	}
 	retained, err := r.retainStagedKeys(ctx, name, page)
 	if err != nil {
@@ -329,7 +341,7 @@ func (r *restore) prepare(ctx context.Context, revision kv.Revision) error {
 	if err := r.acceptGaps(); err != nil {
 		return err
 	}
-	if r.visible != nil && r.Replace {
+	if r.visible != nil && r.Replace && !r.dropPrevious {
 		if err := r.beginRetainedMap(ctx, r.visible.Name, r.visible.Revision); err != nil {
 			return err
 		}
@@ -396,6 +408,7 @@ func (r *restore) forEachPendingMap(ctx context.Context, fn func(name string, m 
 				"to restore it, use --map NEW --from "+name)
 			return skipKeys(m, entries)
 		}
+		r.planLimit(name, m)
 		switch restored, err := r.finishMap(ctx, name); {
 		case err != nil:
 			return fmt.Errorf("map %s: %w", name, err)
@@ -404,6 +417,21 @@ func (r *restore) forEachPendingMap(ctx context.Context, fn func(name string, m 
 		}
 		return fn(name, m, entries)
 	})
+}
+
+// planLimit adds a saved limit to r.limits if the restore creates the map under its saved name, or restores a whole cluster.
+// A map that is replaced keeps its own.
+func (r *restore) planLimit(name string, m mapLine) {
+	_, exists := r.existing[name]
+	isKept := exists && (r.Map != "" || r.Force != nil || r.Replace)
+	switch {
+	case m.Limit == 0 || name != m.Map || isKept:
+	case r.state.AcceptsLimits:
+		r.limits[name] = m.Limit
+	default:
+		r.notes = append(r.notes, fmt.Sprintf("map %[1]s lacks its limit, because the cluster's upgrade is not finalized: "+
+			"afterwards, run understudy map set %[1]s --limit %[2]s", name, protocol.FormatFlagSize(m.Limit)))
+	}
 }
 
 // maxBeginAttempts is the maximum number of attempts to prepare a map when the response is lost. Unlike other admin
@@ -462,7 +490,8 @@ func (r *restore) commit(ctx context.Context) error {
 			return r.regrantPermissions(ctx, s)
 		}
 	}
-	err := r.finishMaps(ctx, wire.EndRestore{Metadata: r.metadata, Regrant: r.mapsToRegrant(r.hidden...)}, r.hidden...)
+	end := wire.EndRestore{Metadata: r.metadata, Regrant: r.mapsToRegrant(r.hidden...), Limits: r.limits}
+	err := r.finishMaps(ctx, end, r.hidden...)
 	if err != nil && r.visible != nil {
 		return fmt.Errorf("map %s was restored, but the other maps, users and settings may not have been: %w. "+
 			"To finish the restore, %s", r.visible.Name, err, r.retryHint())

@@ -55,7 +55,7 @@ func (c Cluster) saveMapAt(ctx context.Context, dst io.Writer, inventory wire.In
 	}
 
 	var omitted caches
-	line := mapLine{Map: m.Name, Revision: at, Keys: first.Count - numOmitted}
+	line := mapLine{Map: m.Name, Revision: at, Keys: first.Count - numOmitted, Limit: m.Limit}
 	saved := Map{Name: m.Name, Keys: line.Keys, Revision: at, Node: first.Node}
 	if err := w.writeMap(line, c.withProgress("saving", line, saved.countInternal(omitted.omit(entries)))); err != nil {
 		return Map{}, err

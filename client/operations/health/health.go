@@ -32,6 +32,14 @@ type Report struct {
 	Findings diagnose.Findings `json:"findings"`
 }
 
+// AllowMaintenance returns r with the exit code of a healthy cluster, if only announced maintenance has put it at risk.
+func (r Report) AllowMaintenance() Report {
+	if r.ExitCode == AtRisk && r.Findings.Unannounced().MaxSeverity().ExitCode() == Healthy {
+		r.ExitCode = Healthy
+	}
+	return r
+}
+
 // Process is the self-reported readiness of the queried node or monitor.
 type Process struct {
 	Name   string // empty for a monitor

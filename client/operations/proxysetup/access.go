@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"net/http"
 	"slices"
+	"strings"
 
 	"github.com/rs/zerolog"
 
@@ -27,6 +28,8 @@ type accessPlan struct {
 	createMap  bool
 	removeUser bool // the user exists, but this machine has no working login for it
 	addUser    bool
+
+	status wire.Cluster // before any change
 }
 
 // machineUser returns the name of this machine's user.
@@ -56,6 +59,7 @@ func (p *session) planAccess(ctx context.Context) error {
 	defer client.Close()
 
 	// The monitors would accept changes even while no node is serving.
+	p.access.status = status
 	probed := p.mapName()
 	p.access.createMap = !slices.ContainsFunc(status.Maps, func(m wire.MapStatus) bool { return m.Name == probed })
 	if p.access.createMap {
@@ -214,6 +218,25 @@ func (p *session) createAccess(ctx context.Context) error {
 	p.Login.Password, user.PasswordHash = access.NewPassword(user.Name)
 	_, err := admin.Send[wire.UserResponse](ctx, client, http.MethodPost, wire.PathUsers, user)
 	return err
+}
+
+// describeMap tells the operator whether the application finds its data, and what could take its memory.
+func (p *session) describeMap() {
+	status, name := p.access.status, p.mapName()
+	unlimited := status.UnlimitedMaps()
+	others := slices.DeleteFunc(slices.Clone(status.Maps), func(m wire.MapStatus) bool { return m.Name == name })
+
+	if i := slices.IndexFunc(status.Maps, func(m wire.MapStatus) bool { return m.Name == name }); i >= 0 {
+		p.Printf("found map %s, keys: %d", name, status.Maps[i].Size.ClientKeys())
+	} else {
+		p.Printf("created the empty map %s", name)
+		unlimited = append(unlimited, name)
+	}
+
+	if len(unlimited) > 0 && slices.ContainsFunc(others, wire.MapStatus.IsApplication) {
+		p.Printf("an application without a limit can take the memory of the others: %s. "+
+			"Set one with understudy map set NAME --limit SIZE", strings.Join(unlimited, ", "))
+	}
 }
 
 // createMap creates a map, and also succeeds if another machine does so first.

@@ -12,12 +12,16 @@ package proxysetup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net/url"
+	"strings"
 	"time"
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/operations/host"
+	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/transport/secure"
 )
 
@@ -74,6 +78,9 @@ func Install(ctx context.Context, m host.Machine, o Options, out io.Writer) (red
 	if err := p.createAccess(ctx); err != nil {
 		return "", err
 	}
+	if p.Name != "" {
+		p.describeMap()
+	}
 	redisURL, err = p.install(ctx)
 	if err != nil {
 		return "", p.changes.Undo(ctx, err)
@@ -114,11 +121,32 @@ func (p *session) install(ctx context.Context) (redisURL string, err error) {
 }
 
 func (p *session) saveURL(redisURL string) error {
-	if _, err := p.update(p.instance.ConfigFile("redis.env"), "REDIS_URL="+redisURL+"\n", 0o600); err != nil {
+	text, err := redisEnv(redisURL)
+	if err != nil {
+		return err
+	}
+	if _, err := p.update(p.instance.ConfigFile("redis.env"), text, 0o600); err != nil {
 		return err
 	}
 	p.Printf("the URL is saved in %s, for EnvironmentFile= in the application's unit", p.instance.ConfigFile("redis.env"))
 	return nil
+}
+
+// redisEnv returns the text of redis.env. Some clients, such as PHP's sessions, need the parts of the URL.
+func redisEnv(redisURL string) (string, error) {
+	address, isSocket := strings.CutPrefix(redisURL, "unix://")
+	password := ""
+	if !isSocket {
+		parsed, err := url.Parse(redisURL)
+		if err != nil {
+			return "", errors.New("the proxy's address does not form a valid URL: check --expose-as") // err has the password.
+		}
+		address = parsed.Host
+		password, _ = parsed.User.Password()
+	}
+
+	return "REDIS_URL=" + envfile.Quote(redisURL) + "\nREDIS_ADDRESS=" + envfile.Quote(address) +
+		"\nREDIS_PASSWORD=" + envfile.Quote(password) + "\n", nil
 }
 
 // hasNewMap reports whether the login's map changes, which is the only part of that file that a proxy does not reread.

@@ -365,3 +365,15 @@ func TestInstallProxy_PrintsLastPassword(t *testing.T) {
 	h.installs("redis://:" + other + "@127.0.0.1:7379")
 	require.Equal(t, sharedPassword+"\n\n"+other, h.read(file))
 }
+
+func TestRedisEnv_HasPartsOfURL(t *testing.T) {
+	for redisURL, want := range map[string]string{
+		"redis://:a%24%2Bb@127.0.0.1:7379": "REDIS_ADDRESS=127.0.0.1:7379\nREDIS_PASSWORD=\"a\\$+b\"\n",
+		"redis://[::1]:7379":               "REDIS_ADDRESS=[::1]:7379\nREDIS_PASSWORD=\n",
+		"unix:///run/shop.sock":            "REDIS_ADDRESS=/run/shop.sock\nREDIS_PASSWORD=\n",
+	} {
+		text, err := redisEnv(redisURL)
+		require.NoError(t, err)
+		require.Equal(t, "REDIS_URL="+redisURL+"\n"+want, text)
+	}
+}

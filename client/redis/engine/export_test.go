@@ -1,9 +1,5 @@
 package engine
 
-import (
-	"context"
-)
-
 // The tests that use package redistest are external, because it imports this package.
 
 const (
@@ -22,8 +18,6 @@ const (
 )
 
 var ErrTooManyWatches = errTooManyWatches
-
-func (e *Engine) SweepMap(ctx context.Context) error { return e.sweepMap(ctx) }
 
 func (e *Engine) SetYield(yield func(isBusy bool)) { e.merger.yield = yield }
 

@@ -44,7 +44,7 @@ func TestLargeMessage_ArrivesInOrderAndLeavesNoKey(t *testing.T) {
 		publisher.Run("KEYS * => []")
 
 		time.Sleep(10 * time.Second)
-		require.NoError(f.T, f.Engine.SweepMap(f.T.Context()))
+		require.NoError(f.T, f.Engine.SweepOnce(f.T.Context()))
 		require.Empty(f.T, f.InternalKeys(""))
 	})
 }
@@ -55,7 +55,7 @@ func TestLargeMessage_ReachesLateProxyFromHistory(t *testing.T) {
 		subscriber := subscribeToNews(late)
 		late.BeforeRange(sync.OnceFunc(func() {
 			time.Sleep(6 * time.Second)
-			require.NoError(f.T, f.Engine.SweepMap(f.T.Context()))
+			require.NoError(f.T, f.Engine.SweepOnce(f.T.Context()))
 			require.Empty(f.T, f.InternalKeys(""))
 		}))
 

@@ -75,7 +75,12 @@ func (e *Engine) send(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 
 	defer e.written.Notify()
-	res, err := e.options.Service.Txn(limitWriteAge(ctx, time.Now()), t)
+	ctx = limitWriteAge(ctx, time.Now())
+	sweeps := e.reclaimer.sweeps.Load()
+	res, err := e.options.Service.Txn(ctx, t)
+	if problem.CodeOf(err) == problem.OutOfMemory && e.reclaim(ctx, t.Map, sweeps) {
+		res, err = e.options.Service.Txn(ctx, t)
+	}
 	if problem.CodeOf(err) == problem.OutOfMemory {
 		e.rejectedAt.Store(new(time.Now()))
 	}

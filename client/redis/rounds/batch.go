@@ -38,9 +38,8 @@ type batch struct {
 	unit         *commitUnit
 
 	// These carry over to later rounds.
-	isDone     bool // the committer must no longer access the programs or the client
-	needsSweep bool
-	retry      retry.State
+	isDone bool // the committer must no longer access the programs or the client
+	retry  retry.State
 	contention
 }
 
@@ -94,8 +93,6 @@ func (b *batch) reportFor(p *Program, a retry.Attempt, err error) retry.Decision
 	case retry.Narrow:
 		p.width = retry.Narrowed
 		p.wideErr = err
-	case retry.Sweep:
-		b.needsSweep = true
 	case retry.RejectLarge:
 		p.large.rejection = err
 	case retry.FailProgram:

@@ -1,7 +1,6 @@
 package rounds
 
 import (
-	"context"
 	"time"
 
 	"understudy.example/pkg/redis/executor"
@@ -34,8 +33,6 @@ var (
 	IntentKey           = intentKey
 	ListIntentsOp       = listIntentsOp
 )
-
-func (r *Runner) SweepMap(ctx context.Context) error { return r.env.Sweep(ctx) }
 
 func (r *Runner) DeferLock(d time.Duration) { r.deferLock(d) }
 

@@ -161,3 +161,24 @@ func TestFullMap_HoldsDocumentedPendingEntries(t *testing.T) {
 		})
 	}
 }
+
+// The background sweeper has yet to find the pages. Another proxy may have deleted their root.
+func TestFullMap_AcceptsWriteAfterDeletion(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		c, other := f.Connect(), f.AddProxy(0).Connect()
+		for _, deleter := range []*redistest.Client{c, other} {
+			f.Map.LimitBytes(0)
+			c.Call("SET", "large", redistest.Blob(2*redistest.MiB))
+			f.LimitToCurrentSize()
+
+			value := redistest.Blob(2 * redistest.Reserve)
+			for range 20 {
+				require.Contains(f.T, c.Call("RPUSH", "jobs", value), "OOM")
+			}
+			require.Equal(f.T, "1", deleter.Do("DEL large"))
+			require.Equal(f.T, "1", c.Call("RPUSH", "jobs", value))
+			c.Do("DEL jobs")
+			sweep(f)
+		}
+	})
+}

@@ -101,7 +101,7 @@ func TestDueJobs_NeedMoreMemory(t *testing.T) {
 	})
 }
 
-// Only a large write sweeps the pages of the deleted member before it gives up.
+// The write sweeps the pages of the deleted member before it gives up.
 func TestLargeMember_SweepsFullMap(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		f.Map.LimitBytes(3 * redistest.MiB)

@@ -23,7 +23,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func sweep(f *redistest.Fixture) { require.NoError(f.T, f.Engine.Rounds().SweepMap(f.T.Context())) }
+func sweep(f *redistest.Fixture) { require.NoError(f.T, f.Engine.SweepOnce(f.T.Context())) }
 
 // requireWhole reads a list through a proxy with an empty cache.
 func requireWhole(f *redistest.Fixture, key string, length int) {

@@ -92,11 +92,6 @@ func (r *round) isWanted(lastOutage time.Time) bool {
 
 // run takes the round through its phases, and returns how many of the chosen batches it has tried.
 func (r *round) run(reads []keyRead) (tried int) {
-	if first := r.chosen[0]; first.needsSweep { // It is alone.
-		first.needsSweep = false
-		_ = r.env.Sweep(r.ctx) // If this fails, so does the write.
-	}
-
 	tried, err := r.runPhases(reads)
 	if !resp.IsOutage(err) {
 		r.staged.discard()

@@ -36,8 +36,6 @@ type Env struct {
 
 	// IsMapFull reports whether the map has recently rejected a write for lack of memory.
 	IsMapFull func() bool
-	// Sweep deletes the pages that no collection uses.
-	Sweep func(context.Context) error
 	// OnExecution receives each result of a program, whether or not that commits.
 	OnExecution func(*executor.Result)
 

@@ -122,12 +122,13 @@ func (s *statistics) noteExpiring(size wire.MapSize) {
 	}
 }
 
-// memoryUsage returns used_memory and maxmemory, which meet when writes are rejected. limit is nil if it is unknown.
+// memoryUsage returns used_memory and maxmemory, which meet when writes are rejected. The other maps of a node reduce the
+// latter. limit is nil if it is unknown.
 func memoryUsage(size wire.MapSize) (used int64, limit *int64) {
 	if size.Capacity.Limit == 0 { // The map is unlimited.
 		return size.Bytes, size.Limit
 	}
-	return size.Capacity.Used, &size.Capacity.Limit
+	return size.Bytes, new(max(1, size.Bytes+max(0, size.Capacity.Free()))) // 0 would mean no limit.
 }
 
 func (s *statistics) knownCaches() []wire.CacheStatus {

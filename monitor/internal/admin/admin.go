@@ -141,7 +141,8 @@ var table = []definition{
 		"rebuild a lost registry from the nodes: {node, reason, force}",
 	},
 	{"POST", wire.PathFinishUpgrade, atLeader, finishUpgrade, "raise the feature level: older versions are then rejected"},
-	{"POST", wire.PathMaps, atLeader, withMessage(createMap), "create a map: {name}"},
+	{"POST", wire.PathMaps, atLeader, withMessage(createMap), "create a map: {name, limit}"},
+	{"PATCH", wire.PathMaps + "/{name}", atLeader, withMessage(setLimit), "set a map's limit in bytes, or 0 for none: {limit}"},
 	{"DELETE", wire.PathMaps + "/{name}", atLeader, deleteMap, "delete a map and all its data: ?yes=NAME"},
 	{
 		"GET", wire.PathBackup, atLeader, inventory,

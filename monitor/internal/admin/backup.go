@@ -57,6 +57,7 @@ func recordBackup(ctx context.Context, req *request, msg wire.BackupRecord) (any
 // restoreState returns the state that a restore needs in addition to the maps in reg.
 func (r *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 	state := wire.RestoreState{Orphans: reg.OrphanedGrants(), ForcedEpochs: map[string]protocol.Epoch{}}
+	state.AcceptsLimits = reg.FeatureLevel >= protocol.LevelApplications
 	var rejection error
 	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
 		if r.queryFlag("force") {
@@ -146,7 +147,7 @@ func beginRestore(ctx context.Context, req *request, msg wire.BeginRestore) (any
 				return !m.HasReplica(stale.Map, stale.Primary.UUID)
 			})
 		}
-		return req.createAndAwaitMap(ctx, msg.Name, max(msg.Epoch, 1))
+		return req.createAndAwaitMap(ctx, wire.MapRequest{Name: msg.Name}, max(msg.Epoch, 1))
 	}
 	reg, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		cmd, err := m.RaiseEpoch(msg.Name, req.operator, msg.Epoch, now)
@@ -167,8 +168,14 @@ func beginRestore(ctx context.Context, req *request, msg wire.BeginRestore) (any
 // the restore is aborted. It waits for the maps and users to reach the nodes, which reject requests for them until
 // then.
 func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, error) {
-	if n := max(len(msg.Maps), len(msg.Regrant)); n > protocol.MaxMaps {
+	if n := max(len(msg.Maps), len(msg.Regrant), len(msg.Limits)); n > protocol.MaxMaps {
 		return nil, problem.Errorf(problem.BadRequest, "request lists %d maps: the maximum is %d", n, protocol.MaxMaps)
+	}
+
+	for name, limit := range msg.Limits {
+		if err := cmp.Or(protocol.CheckName("map", name), req.checkLimit(limit), req.checkLimitsSupported()); err != nil {
+			return nil, err
+		}
 	}
 
 	// The command deletes only hidden maps, and a registry rebuild may have made the progress map visible.
@@ -180,7 +187,7 @@ func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, er
 		}
 	}
 	end := &registry.EndRestore{
-		Maps: msg.Maps, Metadata: msg.Metadata, Regrant: msg.Regrant, Abort: msg.Abort, By: req.operator,
+		Maps: msg.Maps, Metadata: msg.Metadata, Regrant: msg.Regrant, Limits: msg.Limits, Abort: msg.Abort, By: req.operator,
 	}
 	reg, err := req.apply(ctx, registry.Command{EndRestore: end})
 	if err != nil {

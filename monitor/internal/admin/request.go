@@ -45,6 +45,7 @@ type auditParams struct {
 	Reason     string `json:"reason,omitempty"`
 	On         *bool  `json:"on,omitempty"`
 	Force      bool   `json:"force,omitempty"`
+	Limit      *int64 `json:"limit,omitempty"`
 	Patch      string `json:"patch,omitempty"` // body of a settings change
 
 	// These describe a restore of selected keys.

@@ -103,11 +103,12 @@ func (a *Alerts) check(ctx context.Context) {
 	isSender := a.isSender(leader, peers)
 
 	var status wire.Cluster
-	var findings diagnose.Findings
+	var faults diagnose.Findings
 	if isSender {
 		status = a.opts.Status()
-		findings = diagnose.Check(status, time.Now()).Faults()
+		faults = diagnose.Check(status, time.Now()).Faults()
 	}
+	findings := faults.Unannounced()
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -117,6 +118,12 @@ func (a *Alerts) check(ctx context.Context) {
 		}
 	}
 	if !isSender || ctx.Err() != nil { // A stopping monitor has an empty status.
+		a.debouncer.pause()
+		return
+	}
+
+	// Maintenance raises no alert, but neither does it end one.
+	if len(findings) == 0 && len(faults) > 0 && a.debouncer.alert.Unhealthy {
 		a.debouncer.pause()
 		return
 	}

@@ -21,7 +21,7 @@ func BuildInventory(reg registry.Registry) wire.Inventory {
 		if config.Hidden || config.Name == wire.ProgressMap {
 			continue
 		}
-		source := wire.MapSource{Map: id, Name: config.Name, Primary: nodes[config.Primary.UUID].Name}
+		source := wire.MapSource{Map: id, Name: config.Name, Primary: nodes[config.Primary.UUID].Name, Limit: config.Limit}
 		for _, u := range config.InSync {
 			if u != config.Primary.UUID {
 				source.Standbys = append(source.Standbys, config.Addresses[u])

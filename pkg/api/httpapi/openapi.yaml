@@ -886,7 +886,7 @@ components:
           description: The memory limit that leaves the map the fewest free bytes. Absent if there is none.
           required: [limit, used]
           properties:
-            node: {type: string, description: The member whose budget for all maps is the limit. Absent for `--max-bytes`.}
+            node: {type: string, description: The member whose budget for all maps is the limit. Absent for the map's own limit or `--max-bytes`.}
             limit: {type: integer, format: int64, description: The limit in bytes.}
             used: {type: integer, format: int64, description: Bytes that count toward the limit.}
             cached: {type: integer, format: int64, description: The part of `used` that is in Redis caches.}

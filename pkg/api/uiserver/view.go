@@ -180,6 +180,7 @@ func newMap(m wire.MapStatus, findings diagnose.Findings) webui.Map {
 		Reason:    m.Failover.Reason.Error(),
 		Loss:      m.Failover.Loss,
 		Size:      m.Size,
+		Growth:    m.Growth,
 	}
 }
 

@@ -26,6 +26,7 @@ const (
 const (
 	KindMapCreated     EventKind = "map-created"
 	KindMapDeleted     EventKind = "map-deleted"
+	KindLimitChanged   EventKind = "limit-changed"   // Values: the limit, if there is one
 	KindInSync         EventKind = "in-sync"         // Values: the in-sync set
 	KindMembers        EventKind = "members"         // Values: the members
 	KindReplaced       EventKind = "member-replaced" // Values: the members

@@ -59,6 +59,7 @@ type CreateMap struct {
 	// RestoreEpoch is 0 for an ordinary map. Otherwise the map is created hidden, as the target of a restore, and its first
 	// epoch is at least RestoreEpoch.
 	RestoreEpoch protocol.Epoch `json:"restore_epoch,omitempty"`
+	Limit        int64          `json:"limit,omitzero"` // see [protocol.MapConfig.Limit]
 }
 
 func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
@@ -94,6 +95,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 
 	config := reg.placeReplicas(nodes)
 	config.Name = c.Name
+	config.Limit = c.Limit
 	config.Hidden = c.RestoreEpoch > 0
 	config.Epoch = max(reg.DroppedEpoch+1, c.RestoreEpoch)
 	if reg.DroppedEpoch > 0 {
@@ -157,6 +159,31 @@ func (r Registry) priorityRank(u protocol.UUID) int {
 		return 1
 	}
 	return 0
+}
+
+// SetLimit changes a map's [protocol.MapConfig.Limit].
+type SetLimit struct {
+	Map   protocol.MapID `json:"map"`
+	Limit int64          `json:"limit"`
+	By    string         `json:"by,omitempty"`
+}
+
+func (s SetLimit) apply(reg Registry, at time.Time) (Registry, error) {
+	config, ok := reg.Maps[s.Map]
+	if !ok {
+		return reg, protocol.MapDroppedError()
+	}
+	if config.Limit == s.Limit {
+		return reg, nil
+	}
+
+	config = config.Clone()
+	config.Limit = s.Limit
+	event := HistoryEvent{Kind: KindLimitChanged, Map: s.Map, By: s.By}
+	if s.Limit > 0 {
+		event.Values = []string{protocol.FormatFlagSize(s.Limit)}
+	}
+	return reg.withMap(s.Map, config).withEvent(event, at), nil
 }
 
 // DropMap deletes a map's configuration and adds the map to [Registry.Dropped], which causes the nodes to delete its

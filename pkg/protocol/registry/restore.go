@@ -2,6 +2,7 @@ package registry
 
 import (
 	"crypto/sha256"
+	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -43,6 +44,8 @@ type EndRestore struct {
 	Metadata *protocol.BackupMetadata `json:"metadata,omitempty"` // if nil, users and settings are unchanged
 	// Regrant lists restored maps that take over the grants for deleted maps of the same name.
 	Regrant []protocol.MapID `json:"regrant,omitempty"`
+	// Limits holds the limits to set, by the name of the map. Maps that do not exist are ignored.
+	Limits map[string]int64 `json:"limits,omitempty"`
 	// Abort deletes the listed maps that are still hidden, and changes nothing else.
 	Abort bool   `json:"abort,omitempty"`
 	By    string `json:"by,omitempty"`
@@ -69,6 +72,11 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 		return reg, nil
 	}
 
+	for _, name := range slices.Sorted(maps.Keys(e.Limits)) {
+		if config, err := reg.MapByName(name); err == nil {
+			reg, _ = SetLimit{Map: config.Map, Limit: e.Limits[name], By: e.By}.apply(reg, at) // The map exists.
+		}
+	}
 	for _, id := range e.Regrant {
 		config, ok := reg.Maps[id]
 		if !ok {

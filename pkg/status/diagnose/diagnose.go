@@ -106,7 +106,13 @@ type Finding struct {
 	isPrediction bool
 	// isChosen is set if the operator's settings ask for this condition.
 	isChosen bool
+	// isAnnounced is set for maintenance and its harmless consequences, during [MaintenanceTime].
+	isAnnounced bool
 }
+
+// MaintenanceTime is how long a node may be in maintenance before that merits an alert. A test compares the Prometheus
+// rules with it.
+const MaintenanceTime = 4 * time.Hour
 
 // String returns all texts of the finding on one line.
 func (f Finding) String() string {
@@ -131,6 +137,11 @@ func (f Finding) root() Ref {
 
 // reportsSecondFault reports whether f is a map's finding that describes a fault of its own, in addition to any cause.
 func (f Finding) reportsSecondFault() bool { return f.Subject.Kind == KindMap && f.Detail != "" }
+
+// followsFromPlan reports whether f is a consequence of [Planned] work that lets no request fail.
+func (f Finding) followsFromPlan() bool {
+	return f.Cause != nil && f.Cause.Code.Is(Planned) && !f.reportsSecondFault() && f.Severity < Critical
+}
 
 // Findings lists each cause followed by its consequences. These groups are ordered by their most severe finding.
 type Findings []Finding
@@ -168,6 +179,10 @@ func Check(status wire.Cluster, now time.Time) Findings {
 		case !f.reportsSecondFault(): // Only the remedy of its cause cures a consequence.
 			findings[i].NextStep = root.NextStep
 			findings[i].Command = root.Command
+		}
+
+		if root.Code == NodeMaintenance && (f.Cause == nil || f.followsFromPlan()) {
+			findings[i].isAnnounced = now.Sub(c.node(root.Subject.Name).MaintenanceSince) < MaintenanceTime
 		}
 
 		// A missing node matters only through what it does to the maps.
@@ -251,6 +266,11 @@ func (f Findings) Faults() Findings {
 	return f.Filter(func(x Finding) bool { return x.Severity > Info && !x.Code.Is(Quiet) && !x.isChosen })
 }
 
+// Unannounced omits the findings that a node's maintenance explains, unless that has outlasted [MaintenanceTime].
+func (f Findings) Unannounced() Findings {
+	return f.Filter(func(x Finding) bool { return !x.isAnnounced })
+}
+
 // Impairment returns the main condition that prevents a node from operating normally, and reports whether there is one.
 func (f Findings) Impairment(node string) (Finding, bool) {
 	labeled := f.ForSubject(Subject{KindNode, node}).Filter(func(x Finding) bool { return x.Code.definition().Label != "" })
@@ -271,8 +291,7 @@ func (f Findings) Counts() map[Code]int {
 	}
 
 	for _, x := range f {
-		isPlanned := x.Cause != nil && x.Cause.Code.Is(Planned) && !x.reportsSecondFault()
-		if !isPlanned || x.Severity == Critical {
+		if !x.followsFromPlan() {
 			counts[x.Code]++
 		}
 	}

@@ -103,8 +103,15 @@ func (c *checker) checkMemoryFull() {
 				Code: MemoryFull, Subject: Subject{KindMap, m.Name},
 				mapFormat: "the size limit of " + protocol.FormatSize(limit.Limit) + " is reached in %s",
 				Impact:    growthRejected,
+				NextStep:  "Delete keys, or raise the limit",
+				Command:   "understudy map set " + m.Name + " --limit SIZE",
 			}
-			f.NextStep, f.Command = c.rollingRestart("Restart one node after the other with a higher --max-bytes", "")
+			if limit.Limit != m.Limit {
+				f.NextStep, f.Command = c.rollingRestart("Restart one node after the other with a higher --max-bytes", "")
+			}
+			if len(limits) == 1 && len(c.Maps) > 1 && c.findings.MaxSeverity() < Critical {
+				f.Impact += ". The other maps are served"
+			}
 			c.add(f)
 		default:
 			f := Finding{
@@ -143,6 +150,17 @@ func (c *checker) addFullNodes(names []string) *Ref {
 	}
 	f.NextStep, f.Command = c.memoryRemedy(c.node(names[0]))
 	return c.add(f)
+}
+
+// describeUnlimited names the largest maps that can take the memory of the others, or returns "".
+func (c *checker) describeUnlimited() string {
+	const most = 3
+
+	names := c.UnlimitedMaps()
+	if len(names) == 0 || len(c.Maps) == 1 {
+		return ""
+	}
+	return "the largest maps without a limit: " + strings.Join(names[:min(len(names), most)], ", ")
 }
 
 // node returns the named node, or the zero value.

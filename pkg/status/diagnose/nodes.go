@@ -589,6 +589,7 @@ func (c *checker) checkMemory() {
 			Summary: fmt.Sprintf("the maps of %s take %s, and its limit is %s",
 				n.Name, protocol.FormatSize(size), protocol.FormatSize(n.Memory.Maps)),
 			Impact: impact,
+			Detail: c.describeUnlimited(),
 		}
 		f.NextStep, f.Command = c.memoryRemedy(n)
 

@@ -72,6 +72,14 @@ func (c *checker) proxyFinding(n wire.NodeStatus, p wire.ProxyStatus) Finding {
 			f.Command += flags
 		}
 	}
+
+	// The installer would create an empty map, and the status would be healthy.
+	if p.DeletedMap != "" {
+		f.Summary = proxy + " has no data, because map " + p.DeletedMap + " was deleted"
+		f.NextStep = "Restore the map from a backup. If the application is gone for good, remove the proxy instead"
+		f.Command = "understudy backup restore BACKUP --map " + p.DeletedMap
+		f.Cause = nil
+	}
 	return f
 }
 

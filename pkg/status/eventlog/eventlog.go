@@ -55,6 +55,8 @@ func summarize(e registry.HistoryEvent) string {
 		return "map " + mapName + " was created"
 	case registry.KindMapDeleted:
 		return "map " + mapName + " was deleted"
+	case registry.KindLimitChanged:
+		return "limit: " + cmp.Or(values, "none")
 	case registry.KindInSync:
 		return "in-sync set: " + describeSetChange(e)
 	case registry.KindMembers, registry.KindReplaced:

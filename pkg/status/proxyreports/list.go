@@ -108,7 +108,7 @@ func installedProxies(nodes []wire.NodeStatus) map[string]wire.ProxyActivity {
 func compareProxies(a, b wire.ProxyActivity) int {
 	order := cmp.Or(
 		cmp.Compare(a.Map, b.Map),
-		cmp.Compare(cmp.Or(a.Node, a.Host), cmp.Or(b.Node, b.Host)),
+		cmp.Compare(a.Machine(), b.Machine()),
 		cmp.Compare(a.User, b.User),
 	)
 	if order != 0 || a.Traffic == nil || b.Traffic == nil {

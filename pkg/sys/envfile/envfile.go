@@ -48,6 +48,17 @@ var (
 
 const quoted = `'[^']*'|"(?s:\\.|[^"\\])*"`
 
+// needsNoQuotes matches a value that even Docker's --env-file, which knows no quotes, reads alike.
+var needsNoQuotes = regexp.MustCompile(`^[\w@%+:,./=\[\]-]*$`)
+
+// Quote returns value in a form that a shell and systemd read alike.
+func Quote(value string) string {
+	if needsNoQuotes.MatchString(value) {
+		return value
+	}
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`, "`", "\\`").Replace(value) + `"`
+}
+
 // Text decodes a file, and gives it the line endings that [Parse] expects. Invalid bytes are faults of their entries.
 func Text(data []byte) string {
 	text, _ := textfile.Decode(data)

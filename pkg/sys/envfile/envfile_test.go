@@ -168,3 +168,14 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestQuote_EscapesWhatShellWouldExpand(t *testing.T) {
+	for value, want := range map[string]string{
+		"":                            "",
+		"redis://:a%24b@[::1]:7379":   "redis://:a%24b@[::1]:7379",
+		"redis://:~root@127.0.0.1:80": `"redis://:~root@127.0.0.1:80"`,
+		"a'b\"c$d`e\\f#":              `"a'b\"c\$d\` + "`" + `e\\f#"`,
+	} {
+		require.Equal(t, want, Quote(value))
+	}
+}

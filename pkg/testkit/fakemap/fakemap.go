@@ -100,7 +100,7 @@ func (m *Map) TakeOver(name string) {
 func (m *Map) LimitBytes(n int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.data.LimitBytes(n)
+	m.data.LimitBytes(n, "--max-bytes")
 }
 
 // SetReserve lets the writes that claim it exceed [Map.LimitBytes] by n bytes. There is initially no reserve.

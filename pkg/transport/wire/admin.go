@@ -89,23 +89,34 @@ func (f Freeze) Check() error {
 	return nil
 }
 
-// PathMaps is the map collection. POST with a [MapRequest] creates a map, and DELETE on /NAME?yes=NAME deletes one.
+// PathMaps is the map collection. POST with a [MapRequest] creates a map. On /NAME, PATCH accepts a [LimitRequest], and
+// DELETE with ?yes=NAME deletes the map.
 const PathMaps = "/v1/maps"
 
 // MapRequest is a request to create a map.
 type MapRequest struct {
-	Name string `json:"name"`
+	Name  string `json:"name"`
+	Limit int64  `json:"limit,omitempty"` // in bytes
 }
 
-// MapResponse is the response to creating or deleting a map.
+// LimitRequest sets a map's limit in bytes. 0 removes it.
+type LimitRequest struct {
+	Limit *int64 `json:"limit"`
+}
+
+// MapResponse is the response to creating, changing or deleting a map.
 type MapResponse struct {
 	Name    string         `json:"name"`
 	Map     protocol.MapID `json:"map"`
 	Primary string         `json:"primary,omitempty"` // only for a new map
 	Members []string       `json:"members,omitempty"`
 	Serving bool           `json:"serving,omitempty"` // the new map is ready for requests
-	// Unconfirmed names the primary of a deleted map if it has not yet confirmed the deletion. That node may still be
-	// serving clients.
+	// Limit and Bytes are the map's limit and size after a change of the limit. Warning says what else restricts the map.
+	Limit   int64  `json:"limit,omitempty"`
+	Bytes   int64  `json:"bytes,omitempty"`
+	Warning string `json:"warning,omitempty"`
+	// Unconfirmed names the map's primary if it has not yet confirmed a deletion or a new limit. That node may still be
+	// serving clients as before.
 	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
@@ -226,6 +237,8 @@ type RestoreState struct {
 	Lost []string `json:"lost,omitempty"`
 	// ForcedEpochs maps the name of each map that has had a forced failover to the epoch of the latest one.
 	ForcedEpochs map[string]protocol.Epoch `json:"forced_epochs,omitempty"`
+	// AcceptsLimits reports whether the cluster's feature level allows [EndRestore.Limits].
+	AcceptsLimits bool `json:"accepts_limits,omitempty"`
 }
 
 // ForceLostMap assigns a primary to lost maps so that they can be restored. All their writes are discarded.
@@ -256,6 +269,7 @@ type MapSource struct {
 	Standbys []string       `json:"standbys,omitempty"` // addresses of the in-sync standbys
 	Primary  string         `json:"primary,omitempty"`  // name of the primary node
 	Replicas []string       `json:"replicas,omitempty"` // names of all nodes that should hold a replica
+	Limit    int64          `json:"limit,omitempty"`
 }
 
 // BeginRestore prepares a map for a restore.
@@ -289,6 +303,8 @@ type EndRestore struct {
 	Abort    bool                     `json:"abort,omitempty"`
 	// Regrant lists restored maps that take over the grants in [RestoreState.Orphans].
 	Regrant []protocol.MapID `json:"regrant,omitempty"`
+	// Limits holds the limits to set, by the name of the map.
+	Limits map[string]int64 `json:"limits,omitempty"`
 }
 
 const (

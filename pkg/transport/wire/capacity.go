@@ -9,7 +9,7 @@ import (
 // Capacity is a memory limit and what counts toward it, in bytes. Writes are rejected when Used would exceed Limit. The
 // zero value means that there is no limit, or that it is unknown.
 type Capacity struct {
-	// Node names the member whose budget for all maps is the limit. It is empty if the limit is a map's --max-bytes.
+	// Node names the member whose budget for all maps is the limit. It is empty if the limit is [MapSize.MaxBytes].
 	Node    string `json:"node,omitempty"`
 	Limit   int64  `json:"limit"`
 	Used    int64  `json:"used"`
@@ -22,7 +22,8 @@ func (c Capacity) Percent() int { return int(math.Round(100 * c.fraction())) }
 
 func (c Capacity) fraction() float64 { return float64(c.Used) / float64(c.Limit) }
 
-func (c Capacity) free() int64 { return c.Limit - c.Used }
+// Free returns how many bytes can still be added. It is negative while the reserve is in use.
+func (c Capacity) Free() int64 { return c.Limit - c.Used }
 
 // Budget is a member's budget for all maps, as a primary enforces it. The member's own [Memory] is no substitute,
 // because its limit applies even while it is down or behind.
@@ -41,12 +42,28 @@ func (hb *Heartbeat) MapSize(config protocol.MapConfig) MapSize {
 	}
 	for _, budget := range hb.Budgets {
 		applies := budget.UUID == hb.UUID || config.IsMember(budget.UUID)
-		if applies && (tightest.Limit == 0 || budget.free() < tightest.free()) {
+		if applies && (tightest.Limit == 0 || budget.Free() < tightest.Free()) {
 			tightest = budget.Capacity
 		}
 	}
 
-	return MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq, Capacity: tightest}
+	return MapSize{
+		Keys: report.Keys, InternalKeys: report.InternalKeys, Writes: report.Position.Seq,
+		Bytes: report.Bytes, CachedBytes: report.CachedBytes, MaxBytes: report.MaxBytes, Capacity: tightest,
+	}
+}
+
+// GrowthDays is how many days of a map's size a monitor keeps.
+const GrowthDays = 30
+
+// Growth describes how a map's size develops, without its caches.
+type Growth struct {
+	// Daily holds the smallest size of each day in bytes, and ends with today. It is -1 for a day without a measurement.
+	Daily []int64 `json:"daily"`
+	// BytesPerDay is nil until the measurements span three days.
+	BytesPerDay *int64 `json:"bytes_per_day,omitempty"`
+	// DaysLeft is when the map reaches its limit or a node's budget at the current rates. It is nil if it never does.
+	DaysLeft *int64 `json:"days_left,omitempty"`
 }
 
 // FullestCapacity returns the capacity with the highest usage in percent, or the zero value if no map has one. scope

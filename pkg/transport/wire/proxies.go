@@ -34,6 +34,8 @@ type ProxyStatus struct {
 	State ProxyState `json:"state"`
 	// Relay is empty unless the proxy has a socket for a Compose project's relay.
 	Relay RelayAccess `json:"relay,omitempty"`
+	// DeletedMap names the map of the proxy's user, if that no longer exists.
+	DeletedMap string `json:"deleted_map,omitempty"`
 }
 
 // RelayAccess is what protects the socket of a Compose project's relay.

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"net/netip"
 	"regexp"
 	"time"
@@ -94,3 +95,6 @@ type ProxyActivity struct {
 	// LastReport is set only in [Cluster.StaleProxies], whose Traffic contains nothing but the port.
 	LastReport time.Time `json:"last_report,omitzero"`
 }
+
+// Machine returns the name of the proxy's node, or else its address.
+func (p ProxyActivity) Machine() string { return cmp.Or(p.Node, p.Host) }

@@ -1,6 +1,7 @@
 // This module renders the applications: one entry for each map that proxies serve.
 
 import { el, renderList, setAttribute, setText, tableRow } from "./dom.js";
+import { renderGrowth } from "./growth.js";
 import { renderKeyCount } from "./key-count.js";
 import { routeHash } from "./router.js";
 import { formatTime } from "./time.js";
@@ -48,7 +49,9 @@ function newApplication(name, meter, showsCommands) {
     node,
     update: ({ map, proxies }) => {
       renderKeyCount(part(".keys"), map);
-      setText(part(".memory"), `${formatBytes(map.size.bytes)} of memory`);
+      const { bytes, max_bytes: limit } = map.size;
+      setText(part(".memory"), `${formatBytes(bytes)} of ${limit ? `its ${formatBytes(limit)} limit` : "memory"}`);
+      renderGrowth(part(".growth"), map);
       setText(part(".writes"), `${formatNumber(meter.writes(name))} writes/s`);
 
       renderList(

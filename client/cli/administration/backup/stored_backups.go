@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -10,13 +9,11 @@ import (
 	"time"
 
 	"understudy.example/client/cli/framework"
-	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/archive"
 	"understudy.example/client/internal/safepath"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/operations/backup"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/transport/rpc"
 )
 
 // backupTimeout is the default of --timeout for backups and restores. They send thousands of requests, and fail if a
@@ -105,24 +102,13 @@ func checkFile(ctx context.Context, file archive.File) (backup.Contents, error) 
 func runBackupOrRestore(
 	s framework.Session, w io.Writer, verb string, progress *show.Progress, fn func(backup.Cluster) (backup.Result, error),
 ) error {
-	c, err := s.OpenLibrary()
+	cluster, closeCluster, err := s.OpenForBackup(progress)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer closeCluster()
 
-	result, err := fn(backup.Cluster{
-		Primary:  c.Service,
-		Progress: progress.Show,
-		Standby:  rpc.ClientOptions{Dial: s.Login.Dial, Authorization: s.Login.Authorization},
-		Request: func(ctx context.Context, method, path string, req, response any) error {
-			body, err := admin.Send[json.RawMessage](ctx, s.Monitors, method, path, req)
-			if err != nil {
-				return err
-			}
-			return json.Unmarshal(body, response)
-		},
-	})
+	result, err := fn(cluster)
 	progress.End()
 
 	protocol.SortMaps(result.Maps, func(m backup.Map) string { return m.Name })

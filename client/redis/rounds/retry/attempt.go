@@ -84,7 +84,6 @@ const (
 	Isolate                    // likewise, but forget the keys of the last run, which included its other programs
 	Widen                      // run the program again as [Wide]
 	Narrow                     // run it again as [Narrowed], and report the cause if it then exceeds a limit
-	Sweep                      // run it again once the unused pages have been deleted
 	RejectLarge                // run it again, with the cause as the error for its large values
 	FailProgram                // make the cause the program's reply
 	ReturnBatch                // return the cause to the connection, which submits the programs again only after an outage

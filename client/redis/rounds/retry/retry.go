@@ -33,7 +33,6 @@ type State struct {
 
 	wasRejected  bool // the cluster has rejected a commit
 	foundMapFull bool // the latest rejection was for lack of memory
-	hasSwept     bool // unused pages are not why the map is full
 	triedReserve bool // it has run again only in order to claim the reserve
 	rejectsLarge bool // its large values are known not to fit
 	wasPinned    bool // it has become a reader because its validation was too large

@@ -39,10 +39,10 @@ func (d Decision) isFinal() bool { return d.Verdict == FailProgram || d.Verdict 
 // allModels returns every combination of a width and the flags that rejections read or set, reachable or not.
 func allModels() (all []model) {
 	for width := range Narrowed + 1 {
-		for bits := range 1 << 9 {
-			plan := Plan{bits&1 != 0, bits&2 != 0, bits&4 != 0, bits&256 != 0}
+		for bits := range 1 << 8 {
+			plan := Plan{bits&1 != 0, bits&2 != 0, bits&4 != 0, bits&64 != 0}
 			state := State{
-				plan: plan, triedReserve: bits&8 != 0, intentsRejected: bits&16 != 0, hasSwept: bits&32 != 0, rejectsLarge: bits&64 != 0,
+				plan: plan, triedReserve: bits&8 != 0, intentsRejected: bits&16 != 0, rejectsLarge: bits&32 != 0,
 				wasPinned: bits&128 != 0,
 			}
 			all = append(all, model{state, width})

@@ -49,13 +49,6 @@ var rules = []rule{
 		remedy: func(s *State) { s.plan.LazyValues = true },
 	},
 	{
-		// DEL leaves pages behind, and those of large values accumulate quickly.
-		name:    "sweep",
-		when:    func(f facts) bool { return f.isMapFull() && f.WritesLarge && !f.hasSwept },
-		remedy:  func(s *State) { s.hasSwept = true },
-		verdict: Sweep,
-	},
-	{
 		// A cache then evicts their keys. The remedies below gain too little to be worth another transfer.
 		name:    "reject large values",
 		when:    func(f facts) bool { return f.isMapFull() && f.WritesLarge && !f.StoresJob && !f.rejectsLarge },

@@ -13,8 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/client/operations/health"
 	"understudy.example/deploy/test/integration/framework"
 	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -281,5 +283,33 @@ func TestAlerts_DampenFlappingLink(t *testing.T) {
 		texts := h.collect()
 		require.Contains(t, []int{2, 3, 4}, len(texts), texts)
 		require.Contains(t, texts[len(texts)-1], "healthy again")
+	})
+}
+
+func TestAlerts_AllowMaintenance(t *testing.T) {
+	t.Parallel()
+	withWebhook(t, installations()["bucket"], func(t *testing.T, c *framework.Cluster, h *webhook) {
+		primary, standby := c.Roles()
+		machine := framework.MachineHosting(standby)
+		c.Admin.SetMaintenance(standby, true)
+		h.expect(t)
+		c.Machines.ShutDown(machine)
+		h.expect(t)
+
+		status := c.HTTP.ClusterAt(framework.MonitorAt(machine.Other().Monitor))
+		report := health.Assess(status, health.Process{Name: primary}, nil)
+		require.Equal(t, health.AtRisk, report.ExitCode)
+		require.Equal(t, health.Healthy, report.AllowMaintenance().ExitCode)
+		require.Empty(t, diagnose.Check(status, time.Now().Add(diagnose.MaintenanceTime-time.Hour)).Faults().Unannounced())
+		require.NotEmpty(t, diagnose.Check(status, time.Now().Add(diagnose.MaintenanceTime)).Faults().Unannounced())
+
+		c.Nodes.Crash(primary)
+		h.expect(t, "unhealthy: ")
+		c.Nodes.Start(primary)
+		h.expect(t) // The maintenance has not ended.
+		c.Machines.Start(machine)
+		time.Sleep(10 * time.Second)
+		c.Admin.SetMaintenance(standby, false)
+		h.expect(t, "healthy again")
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/client/operations/backup"
 	"understudy.example/client/operations/health"
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
@@ -351,5 +352,20 @@ func TestProxy_CachesReadsBehindNAT(t *testing.T) {
 		s.AwaitNoProblem()
 		time.Sleep(framework.SettleDelay)
 		requireHits("after")
+	})
+}
+
+func TestProxy_AdvisesRestoreOfDeletedMap(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		b := s.Clients.Backup()
+		file, _ := b.MustSave("shop")
+		s.Admin.DeleteMap("shop")
+		time.Sleep(proxyFaultDelay)
+		require.Len(t, s.Findings(diagnose.ProxyDown), 2)
+		require.Equal(t, "understudy backup restore BACKUP --map shop", s.Findings(diagnose.ProxyDown)[0].Command)
+
+		b.MustRestore(file, backup.Target{Map: "shop"})
+		time.Sleep(proxyFaultDelay)
+		require.Empty(t, s.Findings(diagnose.ProxyDown))
 	})
 }

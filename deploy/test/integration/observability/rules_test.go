@@ -275,3 +275,14 @@ func checkMetricsChange(t *testing.T, recorded map[string][]string) {
 		require.True(t, len(seen) > 1 || slices.Contains(constantMetrics, name), "%s never changed", name)
 	}
 }
+
+func TestRules_AllowMaintenanceAsLongAsHooks(t *testing.T) {
+	rules, err := os.ReadFile(filepath.Join(observabilityDir, "rules.yml"))
+	require.NoError(t, err)
+	match := regexp.MustCompile(`(?s)UnderstudyMaintenanceForgotten.*?for: (\w+)`).FindSubmatch(rules)
+	require.NotNil(t, match)
+
+	allowed, err := time.ParseDuration(string(match[1]))
+	require.NoError(t, err)
+	require.Equal(t, diagnose.MaintenanceTime, allowed)
+}

@@ -16,6 +16,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/operations/host"
 	"understudy.example/client/operations/proxysetup"
 	"understudy.example/client/proxy"
 	"understudy.example/deploy/test/integration/framework"
@@ -152,7 +153,9 @@ func (m proxyMachine) mustInstall(o proxysetup.Options) (redisURL string) {
 	m.env.t.Helper()
 	redisURL, _, err := m.install(m.env.t.Context(), o)
 	require.NoError(m.env.t, err)
-	require.Equal(m.env.t, "REDIS_URL="+redisURL+"\n", m.read("etc/understudy-proxy/shop/redis.env"))
+	saved := host.EnvFile(m.read("etc/understudy-proxy/shop/redis.env"))
+	require.Equal(m.env.t, redisURL, saved.Get("REDIS_URL"))
+	require.True(m.env.t, strings.HasSuffix(redisURL, saved.Get("REDIS_ADDRESS")), saved)
 	return redisURL
 }
 

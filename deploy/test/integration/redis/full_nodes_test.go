@@ -2,6 +2,7 @@ package redis
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
 )
 
 // queueLibrary lists the writes of a job queue, with transactions in place of its scripts. Each line is a pipeline, in
@@ -209,4 +211,32 @@ func TestFullNodes_MapsShareOneReserve(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Another map has ample memory, and must neither notice nor show up in INFO.
+func TestLimit_LetsQueueDrain(t *testing.T) {
+	t.Parallel()
+	framework.WithCluster(t, framework.Options{Nodes: 2, Secret: true}, func(t *testing.T, c *framework.Cluster) {
+		c.Admin.MustSend(http.MethodPost, wire.PathMaps, `{"name":"jobs","limit":1048576}`)
+		jobs := c.Clients.StartProxy(c.Admin.LoginFile("jobs", "jobs"), "jobs").Redis()
+		other := c.Clients.StartProxyOn("other", c.Admin.LoginFile("other", ""), protocol.DefaultMapName).Redis()
+
+		pushed := 0
+		job := func(i int) string { return fmt.Sprintf("%010000d", i) }
+		for !framework.IsRedisError(jobs.Do("LPUSH", "queue", job(pushed))) {
+			pushed++
+		}
+		require.Regexp(t, "^-OOM .*the map's limit", jobs.Do("LPUSH", "queue", job(pushed)))
+		require.Equal(t, "OK", other.Do("SET", "k", job(0)))
+
+		time.Sleep(10 * time.Second)
+		require.Contains(t, jobs.Do("INFO", "memory"), "maxmemory:1048576\r")
+		require.Regexp(t, `used_memory:10\d{3}\r`, other.Do("INFO", "memory"))
+
+		for i := range pushed {
+			require.Equal(t, job(i), jobs.Do("LMOVE", "queue", "active", "RIGHT", "LEFT"))
+			require.Equal(t, "1", jobs.Do("LREM", "active", "1", job(i)))
+		}
+		require.Equal(t, "0", jobs.Do("DBSIZE"))
+	})
 }

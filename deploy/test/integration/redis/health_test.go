@@ -105,20 +105,18 @@ func TestRedisInfo_ReportsKeysAndMemory(t *testing.T) {
 				for _, m := range c.HTTP.Cluster().Maps {
 					sizes[m.Name] = m.Size.Bytes
 				}
-				used := sizes["shop"]
+				maxMemory := limits.each
 				if limits.each == 0 { // The nodes' budget also covers the other map and the two TTLs.
-					used += sizes["default"] + 2*48
+					maxMemory = limits.all - sizes["default"] - 2*48
 				}
-				require.Subset(t, strings.Fields(redis.Do("INFO", "memory")), []string{
-					fmt.Sprint("used_memory:", used),
-					fmt.Sprint("maxmemory:", cmp.Or(limits.each, limits.all)),
-				})
+				require.Subset(t, strings.Fields(redis.Do("INFO", "memory")),
+					[]string{fmt.Sprint("used_memory:", sizes["shop"]), fmt.Sprint("maxmemory:", maxMemory)})
 			})
 		})
 	}
 }
 
-// Sessions fill a map until the first OOM. INFO and the status must then agree that it is full, at an unchanged limit.
+// Sessions fill a map until the first OOM. INFO and the status must then agree that it is full.
 func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
 	framework.SkipInShortSuite(t)
 	t.Parallel()
@@ -145,7 +143,8 @@ func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
 				c.Clients.MustPut("other", strings.Repeat("v", limit/4))
 				redis := c.Clients.StartProxy(c.Admin.LoginFile("shop", "shop"), "shop").Redis()
 				time.Sleep(6 * time.Second)
-				require.Contains(t, strings.Fields(redis.Do("INFO", "memory")), fmt.Sprint("maxmemory:", limit))
+				available := cmp.Or(test.maxBytes, limit-c.AllMaps()["default"].Size.Bytes)
+				require.Contains(t, strings.Fields(redis.Do("INFO", "memory")), fmt.Sprint("maxmemory:", available))
 
 				if test.isDown {
 					c.Nodes.Crash(test.smallNode)
@@ -161,8 +160,9 @@ func TestRedisInfo_ReachesMaxmemoryAtFirstOOM(t *testing.T) {
 				require.Equal(t, test.smallNode, capacity.Node)
 				require.EqualValues(t, limit, capacity.Limit)
 				require.InEpsilon(t, limit+protocol.MemoryReserve/2, capacity.Used, 0.01)
+				size := c.AllMaps()["shop"].Size.Bytes
 				require.Subset(t, strings.Fields(redis.Do("INFO", "memory")),
-					[]string{fmt.Sprint("used_memory:", capacity.Used), fmt.Sprint("maxmemory:", limit)})
+					[]string{fmt.Sprint("used_memory:", size), fmt.Sprint("maxmemory:", size)})
 			})
 		})
 	}

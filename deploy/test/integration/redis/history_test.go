@@ -237,7 +237,8 @@ func injectRedisFault(c *framework.Cluster, proxies []framework.LocalProxy, rand
 	c.Revive(victim)
 	c.WaitMaps("both replicas are in sync", framework.FullyReplicated)
 	c.Eventually("the primary accepts offers", func() bool {
-		return c.NodeStatus(c.MapStatus().Primary).Maps[0].OffersDeclined.Reason == ""
+		reason := c.NodeStatus(c.MapStatus().Primary).Maps[0].OffersDeclined.Reason
+		return reason == "" || reason == protocol.DeclineDisabled
 	})
 }
 

@@ -1,4 +1,4 @@
-// Package maps implements the subcommands of understudy map, which list, create and delete maps.
+// Package maps implements the subcommands of understudy map, which manage the maps that hold applications' data.
 //
 // The package may import pkg and the CLI's other packages, except cli and the other groups of commands.
 package maps
@@ -10,6 +10,9 @@ func Commands() []framework.Command {
 	return []framework.Command{
 		new(listCommand),
 		new(createCommand),
+		new(setCommand),
+		new(usageCommand),
+		new(copyCommand),
 		new(deleteCommand),
 	}
 }

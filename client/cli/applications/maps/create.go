@@ -16,6 +16,7 @@ import (
 // createCommand implements map create.
 type createCommand struct {
 	name        string
+	limit       int64
 	ifNotExists bool
 }
 
@@ -31,6 +32,7 @@ func (c *createCommand) Spec() framework.Spec {
 }
 
 func (c *createCommand) flags(f *pflag.FlagSet) {
+	limitFlag(f, &c.limit)
 	f.BoolVar(&c.ifNotExists, "if-not-exists", false, "succeed without a change if the map exists")
 }
 
@@ -50,13 +52,16 @@ func (c *createCommand) Run(ctx context.Context, s framework.Session) error {
 		}
 	}
 
-	req := wire.MapRequest{Name: c.name}
+	req := wire.MapRequest{Name: c.name, Limit: c.limit}
 	return framework.SendRequest(ctx, s, http.MethodPost, wire.PathMaps, req, func(created wire.MapResponse) string {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
 			", with " + created.Primary + " as primary"
+		if created.Limit > 0 {
+			text += ", and a limit of " + protocol.FormatSize(created.Limit)
+		}
 		if !created.Serving {
 			text += "; not serving yet: see understudy map list"
 		}
-		return text
+		return withWarning(text, created)
 	})
 }
