@@ -105,9 +105,9 @@ func TestLimit_RejectsInvalidRequests(t *testing.T) {
 		require.Empty(t, setLimit(c, "default", 2*mib).Code())
 		leak(c, "default")
 		time.Sleep(time.Second)
-		size := int(c.MapStatus().Size.Bytes)
+		size := int(c.AllMaps()["default"].Size.Bytes)
 		require.ErrorContains(t, setLimit(c, "default", size-1).Failure(), "without its caches")
-		require.EqualValues(t, 2*mib, c.MapStatus().Limit)
+		require.EqualValues(t, 2*mib, c.AllMaps()["default"].Limit)
 		require.Empty(t, setLimit(c, "default", size).Code())
 	})
 }
