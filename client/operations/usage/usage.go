@@ -1,8 +1,8 @@
 // Package usage finds which prefixes of a map's keys take its memory.
 //
-// It reads the map twice: first the pages of large Redis collections, and then the clients' keys. Those arrive in order, so a
-// prefix is complete when the next begins, and only the largest need to be kept. Memory grows only with the number of
-// collections that have pages.
+// It reads the map twice: first the pages of large Redis collections, and then the clients' keys. Those arrive in order,
+// so a prefix is complete when the next begins, and only the largest need to be kept. Memory grows only with the number
+// of collections that have pages.
 //
 // The package may import pkg and the CLI's other packages, except cli.
 package usage

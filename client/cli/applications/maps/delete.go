@@ -108,7 +108,8 @@ func (c *deleteCommand) checkUnused(proxies []wire.ProxyActivity) error {
 		return nil
 	}
 	return problem.Errorf(problem.StaleVersion, "map %s was not deleted, because it has clients on %s: "+
-		"stop its application and wait %s, or add --force", c.name, strings.Join(slices.Compact(machines), ", "), wire.ProxyReportInterval)
+		"stop its application and wait %s, or add --force",
+		c.name, strings.Join(slices.Compact(machines), ", "), wire.ProxyReportInterval)
 }
 
 // describeAccess returns a line for each of the map's proxies and users.

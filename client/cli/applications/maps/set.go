@@ -62,7 +62,8 @@ func (c *setCommand) check(line framework.CommandLine) error {
 
 func (c *setCommand) Run(ctx context.Context, s framework.Session) error {
 	path := framework.ItemPath(wire.PathMaps, c.name)
-	return framework.SendRequest(ctx, s, http.MethodPatch, path, wire.LimitRequest{Limit: &c.limit}, func(m wire.MapResponse) string {
+	req := wire.LimitRequest{Limit: &c.limit}
+	return framework.SendRequest(ctx, s, http.MethodPatch, path, req, func(m wire.MapResponse) string {
 		text := m.Name + " uses " + protocol.FormatSize(m.Bytes)
 		if m.Limit > 0 {
 			text += " of " + protocol.FormatSize(m.Limit)
