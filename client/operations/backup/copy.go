@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"sync"
@@ -50,6 +51,17 @@ func (c Cluster) Copy(ctx context.Context, from, to string, replace bool) (Resul
 	}
 	return result, err
 }
+
+// newRestoreID returns a random ID, which is not 0. That of a copy is even, because a stage stores nothing else from which a
+// rerun could tell whether the previous keys are wanted.
+func newRestoreID(forCopy bool) uint64 {
+	if forCopy {
+		return (rand.Uint64() | 2) &^ 1
+	}
+	return rand.Uint64() | 1
+}
+
+func isCopy(restoreID uint64) bool { return restoreID%2 == 0 }
 
 // dropPrevious deletes the keys that the swap has moved to the stage.
 func (s *stage) dropPrevious(ctx context.Context) error {

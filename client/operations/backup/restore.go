@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"reflect"
 	"slices"
@@ -224,7 +223,7 @@ func (r *restore) recoverInterrupted(ctx context.Context) (kv.Revision, error) {
 	if !page.Details.Stage.Swapped || !r.Replace || r.wasRestored(name, page.Revision) {
 		return page.Revision, nil
 	}
-	if r.dropPrevious {
+	if r.dropPrevious && isCopy(page.Details.Stage.ID) { // A restore has promised to keep its previous keys.
 		interrupted := &stage{Name: name, cluster: r.Cluster, mapID: r.existing[name], restoreID: page.Details.Stage.ID}
 		return page.Revision, nothingRestored(interrupted.step(ctx, kv.StepRelease))
 	}
@@ -455,8 +454,7 @@ func (r *restore) beginMap(ctx context.Context, name string, minRevision kv.Revi
 	if err != nil {
 		return nil, fmt.Errorf("prepare map %s: %w", name, err)
 	}
-	restoreID := rand.Uint64() | 1 // 0 means no stage
-	return &stage{Name: name, cluster: r.Cluster, mapID: resp.Map, restoreID: restoreID}, nil
+	return &stage{Name: name, cluster: r.Cluster, mapID: resp.Map, restoreID: newRestoreID(r.dropPrevious)}, nil
 }
 
 // retainedInfix forms the name of the map that retains previous keys, as in "orders-old-1".

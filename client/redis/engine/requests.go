@@ -78,7 +78,7 @@ func (e *Engine) send(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	ctx = limitWriteAge(ctx, time.Now())
 	sweeps := e.reclaimer.sweeps.Load()
 	res, err := e.options.Service.Txn(ctx, t)
-	if problem.CodeOf(err) == problem.OutOfMemory && e.reclaim(ctx, t.Map, sweeps) {
+	if problem.CodeOf(err) == problem.OutOfMemory && e.reclaim(ctx, t, sweeps) {
 		res, err = e.options.Service.Txn(ctx, t)
 	}
 	if problem.CodeOf(err) == problem.OutOfMemory {

@@ -182,3 +182,15 @@ func TestFullMap_AcceptsWriteAfterDeletion(t *testing.T) {
 		}
 	})
 }
+
+// Each write needs a sweep, and those take most of the time.
+func TestFullMap_SweepsAsOftenAsThatHelps(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		c, value := f.AddProxy(time.Millisecond).Connect(), redistest.Blob(2*redistest.MiB)
+		f.Map.LimitBytes(3 * redistest.MiB)
+		for range 40 {
+			require.Equal(f.T, "OK", c.Call("SET", "large", value))
+			require.Equal(f.T, "1", c.Do("DEL large"))
+		}
+	})
+}

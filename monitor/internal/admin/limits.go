@@ -47,8 +47,13 @@ func setLimit(ctx context.Context, req *request, msg wire.LimitRequest) (any, er
 	}
 
 	status := req.Coordinator.Cluster()
-	out.Bytes = mapStatus(status, config.Map).Size.Bytes
-	if limit > 0 {
+	size := mapStatus(status, config.Map).Size
+	out.Bytes = size.Bytes
+	switch {
+	case limit == 0:
+	case size.UncachedBytes() > limit: // A leak can outrun the check.
+		out.Warning = "the map already exceeds its limit, so workers may be unable to take jobs: delete keys, or raise it"
+	default:
 		out.Warning = limitWarning(status, config.Map)
 	}
 	return out, nil

@@ -7,11 +7,14 @@
 package growth
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"math"
 	"slices"
+	"sort"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +32,8 @@ const (
 	sampleInterval = time.Minute
 	// minSpanDays is how far the measurements must be apart before they give a rate.
 	minSpanDays = 3
+	// maxDaysLeft is how far a node's growth is projected.
+	maxDaysLeft = 100 * 365
 	// unknown is the size on a day without a measurement.
 	unknown = -1
 )
@@ -160,12 +165,9 @@ func (h *history) withRates() *history {
 func (t *Tracker) AddTo(c wire.Cluster) {
 	h := t.history.Load()
 
-	// All maps on a node use up its budget together.
-	nodeRates := map[string]int64{}
-	for _, m := range c.Maps {
-		for _, node := range m.Members {
-			nodeRates[node] += h.rates[m.Map]
-		}
+	nodeDays := map[string]*int64{}
+	for _, n := range c.Nodes {
+		nodeDays[n.Name] = h.daysUntilFull(n, c.Maps)
 	}
 
 	for i, m := range c.Maps {
@@ -177,19 +179,41 @@ func (t *Tracker) AddTo(c wire.Cluster) {
 		}
 
 		g.BytesPerDay = &rate
-		consider := func(limit, used, rate int64) {
-			if limit == 0 || rate <= 0 {
-				return
-			}
-			if days := max(0, limit-used) / rate; g.DaysLeft == nil || days < *g.DaysLeft {
-				g.DaysLeft = &days
-			}
+		if m.Size.MaxBytes > 0 && rate > 0 {
+			g.DaysLeft = new(headroom(m) / rate)
 		}
-		consider(m.Size.MaxBytes, m.Size.UncachedBytes(), rate)
-		for _, n := range c.Nodes {
-			if slices.Contains(m.Members, n.Name) {
-				consider(n.Memory.Maps, n.Memory.Used-n.Memory.Cached, nodeRates[n.Name])
+		for _, node := range m.Members {
+			if days := nodeDays[node]; days != nil && (g.DaysLeft == nil || *days < *g.DaysLeft) {
+				g.DaysLeft = days
 			}
 		}
 	}
+}
+
+// daysUntilFull returns when the maps on n have used up its budget together, or nil if they never do. Each stops growing at
+// its own limit.
+func (h *history) daysUntilFull(n wire.NodeStatus, maps []wire.MapStatus) *int64 {
+	growing := slices.DeleteFunc(slices.Clone(maps), func(m wire.MapStatus) bool {
+		return h.rates[m.Map] <= 0 || !slices.Contains(m.Members, n.Name)
+	})
+	if n.Memory.Maps == 0 || len(growing) == 0 {
+		return nil
+	}
+
+	days := sort.Search(maxDaysLeft, func(days int) bool {
+		used := n.Memory.Used - n.Memory.Cached
+		for _, m := range growing {
+			used += min(h.rates[m.Map]*int64(days+1), headroom(m))
+		}
+		return used > n.Memory.Maps
+	})
+	if days == maxDaysLeft {
+		return nil
+	}
+	return new(int64(days))
+}
+
+// headroom returns how many bytes a map can add before it reaches its own limit.
+func headroom(m wire.MapStatus) int64 {
+	return max(0, cmp.Or(m.Size.MaxBytes, math.MaxInt64)-m.Size.UncachedBytes())
 }

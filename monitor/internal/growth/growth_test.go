@@ -78,8 +78,13 @@ func TestAddTo_UsesNearestLimit(t *testing.T) {
 	tracker.AddTo(c)
 
 	require.EqualValues(t, 5, *c.Maps[0].Growth.DaysLeft)
-	require.EqualValues(t, 20, *c.Maps[1].Growth.DaysLeft, "both maps use up the node's budget")
+	require.EqualValues(t, 25, *c.Maps[1].Growth.DaysLeft, "the other map takes 50 bytes of the node's budget")
 	require.Zero(t, c.Maps[2].Growth)
+
+	tracker.history.Load().rates[2] = 0
+	c.Maps[1].Growth = wire.Growth{}
+	tracker.AddTo(c)
+	require.Nil(t, c.Maps[1].Growth.DaysLeft, "a leak that has a limit cannot fill the node")
 }
 
 func TestTracker_ContinuesAfterRestart(t *testing.T) {

@@ -72,7 +72,8 @@ func (c *deleteCommand) Run(ctx context.Context, s framework.Session) error {
 		return err
 	}
 
-	proxies := slices.DeleteFunc(status.Proxies, func(p wire.ProxyActivity) bool { return p.Map != c.name })
+	proxies := slices.Concat(status.Proxies, status.StaleProxies)
+	proxies = slices.DeleteFunc(proxies, func(p wire.ProxyActivity) bool { return p.Map != c.name })
 	if err := c.checkUnused(proxies); err != nil && !c.force {
 		return err
 	}

@@ -1,10 +1,10 @@
 package operations
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
@@ -23,8 +23,8 @@ import (
 
 const mib = 1 << 20
 
-func setLimit(c *framework.Cluster, name string, bytes int) framework.Response {
-	return c.Admin.SendToLeader(http.MethodPatch, wire.PathMaps+"/"+name, fmt.Sprintf(`{"limit":%d}`, bytes))
+func setLimit(c *framework.Cluster, name string, limit int) framework.Response {
+	return c.Admin.SendToLeader(http.MethodPatch, wire.PathMaps+"/"+name, fmt.Sprintf(`{"limit":%d}`, limit))
 }
 
 // leak writes keys of 100 kB until one is rejected for lack of memory, and returns how many it has added.
@@ -179,7 +179,7 @@ func TestRestore_SetsSavedLimit(t *testing.T) {
 
 	unfinalized := levels{"m1": 5, "m2": 5, "m3": 5, "app1": 5, "app2": protocol.MinLevel}
 	framework.WithCluster(t, unfinalized.options(), func(t *testing.T, c *framework.Cluster) {
-		result, err := c.Clients.Backup().Restore(t.Context(), strings.NewReader(string(file)), backup.Target{Map: "shop"})
+		result, err := c.Clients.Backup().Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "shop"})
 		require.NoError(t, err)
 		require.Len(t, result.Notes, 1)
 		require.Contains(t, result.Notes[0], "understudy map set shop --limit 1MiB")
@@ -262,5 +262,17 @@ func TestCopy_RerunCleansUp(t *testing.T) {
 			previous = latest
 		}
 		require.Equal(t, map[string]int64{"default": 0, "shop": 0, "staging": mib}, limitsOf(c))
+
+		// The previous keys of an interrupted restore are not the copy's to delete.
+		file, _ := b.MustSave("shop")
+		interrupted := b.Cluster
+		interrupted.Primary = func(id protocol.MapID) (kv.Service, func()) {
+			primary, release := b.Primary(id)
+			return failingStep{primary, kv.StepRelease}, release
+		}
+		_, err := interrupted.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "staging", From: "shop", Replace: true})
+		require.ErrorIs(t, err, context.Canceled)
+		_, err = b.Copy(t.Context(), "shop", "staging", true)
+		require.ErrorContains(t, err, "Its previous keys are now in map staging-old-")
 	})
 }
