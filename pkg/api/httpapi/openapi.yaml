@@ -375,6 +375,24 @@ paths:
               schema: {$ref: "#/components/schemas/MapStatus"}
         "404": {$ref: "#/components/responses/Missing"}
         default: {$ref: "#/components/responses/Failed"}
+    patch:
+      operationId: limitMap
+      tags: [maps]
+      summary: Set a map's limit
+      description: Served only by monitors. Requires `admin` permission.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [limit]
+              properties:
+                limit: {$ref: "#/components/schemas/MapLimit"}
+      responses:
+        "200": {$ref: "#/components/responses/MapChanged"}
+        "404": {$ref: "#/components/responses/Missing"}
+        default: {$ref: "#/components/responses/Failed"}
     delete:
       operationId: dropMap
       tags: [maps]
@@ -637,7 +655,7 @@ components:
         Understudy-Repeated: {$ref: "#/components/headers/Repeated"}
         Preference-Applied: {schema: {type: string}}
     MapChanged:
-      description: The map was created or deleted.
+      description: The map was created, changed or deleted.
       content:
         application/json:
           schema: {$ref: "#/components/schemas/MapChange"}
@@ -842,6 +860,11 @@ components:
       required: [name]
       properties:
         name: {$ref: "#/components/schemas/Name"}
+        limit: {$ref: "#/components/schemas/MapLimit"}
+    MapLimit:
+      type: integer
+      format: int64
+      description: The size in bytes above which the map rejects writes. It is at least 1 MiB, or 0 for none.
     MapID:
       type: number
       format: double
@@ -855,7 +878,10 @@ components:
         primary: {type: string, description: The new map's primary.}
         members: {type: array, items: {type: string}, description: The nodes that host the new map's replicas.}
         serving: {type: boolean, description: Whether the new map is serving requests.}
-        unconfirmed: {type: string, description: The deleted map's primary if it may still be serving clients.}
+        limit: {$ref: "#/components/schemas/MapLimit"}
+        bytes: {type: integer, format: int64, description: The map's size after a change of its limit.}
+        warning: {type: string, description: What else restricts the map.}
+        unconfirmed: {type: string, description: The map's primary if it may still be serving clients as before.}
     MapStatus:
       type: object
       required: [name, map, epoch, version, primary, serving, size, failover]
@@ -873,12 +899,24 @@ components:
         leaving: {type: array, items: {type: string}, description: The nodes that are leaving the in-sync set.}
         spares: {type: array, nullable: true, items: {type: string}, description: The nodes that could replace a member.}
         failover: {$ref: "#/components/schemas/Failover"}
+        limit: {$ref: "#/components/schemas/MapLimit"}
+        proxy_hosts: {type: array, items: {type: string}, description: The machines with a proxy. Only in the list of maps.}
+        growth:
+          type: object
+          description: How the size without caches develops. Only in the list of maps.
+          properties:
+            daily: {type: array, items: {type: integer, format: int64}, description: "Each day's smallest size up to today, or -1."}
+            bytes_per_day: {type: integer, format: int64}
+            days_left: {type: integer, format: int64, description: Days until the map is full at the current rates.}
     MapSize:
       type: object
       required: [keys, bytes, writes]
       properties:
         keys: {type: integer, format: int64, description: Includes the internal keys of Redis data.}
         bytes: {type: integer, format: int64, description: Memory usage.}
+        internal_keys: {type: integer, format: int64, description: The part of `keys` that Redis clients do not see.}
+        cached_bytes: {type: integer, format: int64, description: The part of `bytes` that is in Redis caches.}
+        max_bytes: {type: integer, format: int64, description: The lowest of the map's limit and its members' `--max-bytes`.}
         writes: {type: integer, format: int64, description: Writes since the map was created.}
         limit: {type: integer, format: int64, description: "Bytes that the map may use, or 0 for no limit. Only its primary reports it."}
         capacity:

@@ -157,7 +157,17 @@ func (c *Cluster) RequireStatus(pattern string) {
 	require.NoError(c.T, health.WriteStatus(&out, c.HTTP.Cluster()))
 
 	require.Regexp(c.T, "(?s)^"+pattern, out.String())
-	require.LessOrEqual(c.T, strings.Count(out.String(), "\n"), StatusLines, out.String())
+	require.LessOrEqual(c.T, strings.Count(out.String(), "\n"), StatusLines+OffersLines(out.String()), out.String())
+}
+
+// OffersLines returns how many lines a printed status spends on a primary that declines offers.
+func OffersLines(status string) int {
+	for block := range strings.SplitSeq(status, "\n\n") {
+		if strings.HasPrefix(block, "Redis writes to ") {
+			return strings.Count(block, "\n") + 2
+		}
+	}
+	return 0
 }
 
 // RequestStats waits for all reports to arrive and returns the request statistics from a process's web UI.
@@ -171,7 +181,7 @@ func (c *Cluster) RequestStats(addr string) requeststats.Count {
 }
 
 // With a single fault, the status output must fit in this many lines and columns. Each further root cause, installed
-// proxies, and each process or map beyond the usual five processes and one map need more lines.
+// proxies, declined offers, and each process or map beyond the usual five processes and one map need more lines.
 const (
 	StatusLines   = 17
 	StatusColumns = 100

@@ -61,6 +61,7 @@ func checkPrintedStatus(c *framework.Cluster, p prediction) {
 	require.Equal(c.T, want, got, "%s prints:\n%s", p.address, p.printed)
 
 	maxLines := framework.StatusLines + max(0, len(p.status.Nodes)+len(p.status.Monitors)-5) + 6*max(0, len(got)-1)
+	maxLines += framework.OffersLines(p.printed)
 	if len(p.status.Maps) > 1 {
 		maxLines += 2 + len(p.status.Maps)
 	}
