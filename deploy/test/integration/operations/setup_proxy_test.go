@@ -34,7 +34,8 @@ func TestSetupProxy_InstallsConcurrently(t *testing.T) {
 		for i, m := range machines {
 			require.NoError(t, errs[i])
 			require.Contains(t, outputs[i], "each machine's URL has its own password")
-			require.NotRegexp(t, "map|user|login", outputs[i])
+			require.Regexp(t, "^(created the empty map shop|found map shop, keys: 0)\n", outputs[i])
+			require.NotRegexp(t, "user|login|limit", outputs[i])
 			m.requireVisit(urls[i], i+1)
 		}
 		require.NotEqual(t, urls[0], urls[1])
