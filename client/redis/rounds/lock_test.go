@@ -167,7 +167,7 @@ func TestWriteLock_ValidatesEvictedKeyOnlyIfUsed(t *testing.T) {
 			c.Do(create, "WATCH k", "MULTI", deletion)
 			require.Contains(f.T, c.Do("EXEC"), "nil", create)
 
-			// Another protocol's deletion has told its client that the key existed, so the script must not say so too.
+			// Another protocol's deletion has told its client that the key existed, so the script must not report that too.
 			removed = removed[1:]
 			c.Do(create)
 			require.Equal(f.T, "0", c.Do(deletion), create)

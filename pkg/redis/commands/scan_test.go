@@ -141,7 +141,7 @@ func TestDbsize_SeesWritesOfItsProgram(t *testing.T) {
 	})
 }
 
-// A search that went on would exceed the script's limit on reads, in every retry.
+// A search that continued would exceed the script's limit on reads, in every retry.
 func TestScan_StartsOverIfScriptFindsNoCursorInTime(t *testing.T) {
 	testsize.FullOnly(t)
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {

@@ -111,7 +111,7 @@ type MapResponse struct {
 	Primary string         `json:"primary,omitempty"` // only for a new map
 	Members []string       `json:"members,omitempty"`
 	Serving bool           `json:"serving,omitempty"` // the new map is ready for requests
-	// Limit and Bytes are the map's limit and size after a change of the limit. Warning says what else restricts the map.
+	// Limit and Bytes are the map's limit and size after a change of the limit. Warning names what else restricts the map.
 	Limit   int64  `json:"limit,omitempty"`
 	Bytes   int64  `json:"bytes,omitempty"`
 	Warning string `json:"warning,omitempty"`
