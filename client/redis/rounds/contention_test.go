@@ -256,7 +256,8 @@ func TestContention_KeepsTurnDuringTransfers(t *testing.T) {
 // A round hangs while it renews an intent. Other proxies must not wait for it forever.
 func TestContention_EndsIntentsOfRoundThatHangs(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
-		other := f.AddProxy(0).Connect()
+		proxy := f.AddProxy(0)
+		rival, other := proxy.Connect(), proxy.Connect()
 		release := make(chan struct{})
 		defer close(release)
 
@@ -266,7 +267,7 @@ func TestContention_EndsIntentsOfRoundThatHangs(t *testing.T) {
 			switch {
 			case isRenewal:
 			case t.Writes() && commits.Add(1) == 1:
-				other.Do("RPUSH jobs first")
+				rival.Do("RPUSH jobs first")
 			case commits.Load() > 0:
 				<-release
 			}

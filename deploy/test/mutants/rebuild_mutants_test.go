@@ -35,7 +35,7 @@ func rebuildMutants() []mutant.Mutant {
 		mutant.One("the new epoch exceeds all reported epochs", "monitor/failover/internal/rebuild/rebuild.go",
 			"rebuilt.Epoch = max(rebuilt.Epoch, replica.Epoch, replica.Position.Epoch)", "_ = replica.Epoch"),
 		mutant.One("the new version exceeds all reported versions", "monitor/failover/internal/rebuild/rebuild.go",
-			"rebuilt.Version = max(rebuilt.Version, replica.Version)", "_ = replica.Version"),
+			"rebuilt.Version, rebuilt.Limit = replica.Version, replica.Limit", "rebuilt.Limit = replica.Limit"),
 		mutant.One("a rebuild skips epochs and versions", "monitor/failover/internal/rebuild/rebuild.go",
 			"1 + EpochBump\n\trebuilt.Version += 1 + EpochBump", "1\n\trebuilt.Version += 1"),
 		mutant.One("a registry in use is not rebuilt from another cluster", "monitor/failover/internal/rebuild/rebuild.go",

@@ -240,12 +240,12 @@ func TestRedisFullMapMutants(t *testing.T) {
 		mutant.One("an exempt key frees nothing", "pkg/store/quota.go", "q.charge(m.limitedUse())", "before"))
 	caughtBy(t, "./appnode/internal/replica", "TestMemoryFull_FollowsRejections",
 		mutant.One("freed memory is no recovery", "appnode/internal/replica/memory_rejections.go",
-			".bytes > r.report.Limit", ".free > r.report.Limit/2"))
+			".bytes; limit == 0 || limit > r.report.Limit", ".free; limit > r.report.Limit/2"))
 }
 
 func TestRedisLimitMutants(t *testing.T) {
 	caughtBy(t, "./pkg/redis/commands", "TestScan_",
-		mutant.One("an unknown cursor starts over", "pkg/redis/commands/cursors.go", "gone\")\n\treturn \"\"", `gone"); return "~"`))
+		mutant.One("an unknown cursor starts over", "pkg/redis/commands/cursors.go", "not found\")\n\treturn \"\"", `not found"); return "~"`))
 	caughtBy(t, redisRounds, "TestLargeElement_IsRejectedIfUnreadable",
 		mutant.One("an unreadable entry is rejected", redisExecutor+"/large.go", "readMargin; size > limit", "readMargin; false"))
 }

@@ -187,6 +187,9 @@ func (c *chaos) statusMismatch(leaderStatus wire.Cluster) string {
 	want := leaderStatus.Maps[0]
 	for _, name := range c.Monitors.Names() {
 		status := c.HTTP.ClusterAt(framework.MonitorAt(name))
+		for i := range status.Maps { // Each monitor measures the growth by itself, and only while it runs.
+			status.Maps[i].Growth = want.Growth
+		}
 		if status.Leader != leaderStatus.Leader || status.Cluster != leaderStatus.Cluster ||
 			!reflect.DeepEqual(status.Settings, leaderStatus.Settings) || !reflect.DeepEqual(status.Maps, leaderStatus.Maps) {
 			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name,

@@ -1,7 +1,9 @@
 package libraries
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -92,13 +94,13 @@ func succeeds(t *testing.T, program string, args ...string) bool {
 	return exec.CommandContext(t.Context(), program, args...).Run() == nil
 }
 
-// guideBlocks returns the guide's code blocks that contain text, adapted to the proxy's address.
+// guideBlocks returns the guide's code blocks that contain text.
 func (f *fixture) guideBlocks(t *testing.T, text string) string {
 	guide, err := os.ReadFile(root + "/docs/redis.md")
 	require.NoError(t, err)
 
 	// The rate limiters' counts are checked, so they must not reject requests.
-	adapt := strings.NewReplacer("127.0.0.1:PORT", f.proxy.Address, "limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
+	adapt := strings.NewReplacer("limit: 100", "limit: 1e9", "100/hour", "1000000000/hour")
 	return adapt.Replace(strings.Join(markdown.Containing(t, string(guide), text), ""))
 }
 
@@ -117,8 +119,12 @@ func (f *fixture) configure(t *testing.T, app application) string {
 	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", app.name))))
 	f.insertGuideBlocks(t, filepath.Join(dir, app.file), app.block)
 
-	// The guide's shell commands read the password from the working directory.
-	require.NoError(t, os.Symlink(f.proxy.PasswordFile, filepath.Join(dir, "shop.login.local-password")))
+	// This stands for the file that the proxy's installer writes.
+	password, err := os.ReadFile(f.proxy.PasswordFile)
+	require.NoError(t, err)
+	variables := fmt.Sprintf("REDIS_URL=redis://:%[1]s@%[2]s\nREDIS_ADDRESS=%[2]s\nREDIS_PASSWORD=%[1]s\n",
+		bytes.TrimSpace(password), f.proxy.Address)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "redis.env"), []byte(variables), 0o600))
 	return dir
 }
 
@@ -130,8 +136,7 @@ func (f *fixture) serve(t *testing.T, dir string, command []string) string {
 	_, port, err := net.SplitHostPort(address)
 	require.NoError(t, err)
 
-	exports := f.guideBlocks(t, "export REDIS_URL")
-	script := strings.Replace(exports, "=PASSWORD", "=$(cat shop.login.local-password)", 1) + `exec "$@"`
+	script := strings.Replace(f.guideBlocks(t, "set -a"), "/etc/understudy-proxy/shop/", "./", 1) + `exec "$@"`
 	cmd := groupCommand(t, dir, append([]string{"sh", "-ec", script, "sh"}, command...))
 	cmd.Env = append(os.Environ(), "PORT="+port, "SESSION_SECRET=test")
 	startGroup(t, cmd)

@@ -28,10 +28,10 @@ type rejection struct {
 }
 
 var healthyRejections = []rejection{
-	{command: "dump", code: "UNSUPPORTED", php: `dump("a")`, args: []string{"a"}},
-	{command: "dump", code: "UNSUPPORTED", php: `multi()->dump("a")`},
-	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('dump', 'a')")`},
-	{command: "get", code: "LIMIT", php: `get("")`, args: []string{""}},
+	{command: "swapdb", code: "UNSUPPORTED", php: `swapdb(0, 1)`, args: []string{"0", "1"}},
+	{command: "swapdb", code: "UNSUPPORTED", php: `multi()->swapdb(0, 1)`},
+	{command: "eval", code: "UNSUPPORTED", php: `eval("redis.pcall('lcs', 'a', 'b')")`},
+	{command: "incr", code: "LIMIT", php: `incr("")`, args: []string{""}},
 	{command: "set", code: "LIMIT", php: `set("a", str_repeat("x", 65 << 20))`},
 	{command: "get", code: "NOPERM", php: `get("understudy-redis/a")`, args: []string{"understudy-redis/a"}},
 	{command: "flushall", code: "NOPERM", php: `flushAll()`},
