@@ -1,8 +1,7 @@
 // Package migrate checks whether a Redis workload fits Understudy, and copies data between servers that speak the Redis
-// protocol. Start with [Check] and [Copy], which share the reader in reader.go.
+// protocol, and RDB files. Start with [Check], [Copy] and [Export].
 //
-// It uses the ordinary commands of Redis 5, a page at a time. DUMP and RESTORE would need each value in memory, in a
-// format that the proxy does not implement.
+// It uses the ordinary commands of Redis 5, a page at a time. DUMP and RESTORE would need each value in memory.
 //
 // The package may import server and the packages below it.
 package migrate

@@ -44,7 +44,7 @@ func (c *copier) findEvictions(ctx context.Context) error {
 	}
 
 	missing := map[int]int{} // by database of the target
-	_, err := c.pass(ctx, c.source, "rechecking", func(ctx context.Context, names []string) error {
+	_, err := c.pass(ctx, "rechecking", func(ctx context.Context, names []string) error {
 		c.progress.addPages(nil)
 		if c.target.isUnderstudy() && c.target.selected == 0 { // It cannot be a cache.
 			return nil

@@ -44,9 +44,6 @@ func (r *Report) checkUsage(info map[string]string) {
 	if n := gauge("total_blocking_keys"); n > engine.MaxWatchedKeys {
 		r.Warnings.add(BlockedKeys, fmt.Sprintf("%d keys, limit %d", n, engine.MaxWatchedKeys))
 	}
-	if n := gauge("number_of_functions"); n > 0 {
-		r.Warnings.add(Functions, fmt.Sprint("functions: ", n))
-	}
 
 	// Redis does not record the modes of tracking. Only BCAST shows, and only while its clients are connected.
 	if n := gauge("tracking_total_prefixes"); n > 0 {

@@ -14,18 +14,15 @@ type progress struct {
 	keys, total, bytes int64
 }
 
-// scan is like [server.scan], but starts a new pass over about total keys.
-func (p *progress) scan(ctx context.Context, s *server, verb string, total int64, visit batchFunc) error {
-	*p = progress{report: p.report, title: fmt.Sprintf("%s database %d", verb, s.selected), total: total}
+// scan is like the scan of s, but starts a new pass over about total keys.
+func (p *progress) scan(ctx context.Context, s source, verb string, total int64, visit batchFunc) error {
+	*p = progress{report: p.report, title: fmt.Sprintf("%s database %d", verb, s.selectedDatabase()), total: total}
 	return s.scan(ctx, func(names []string) error {
 		err := visit(ctx, names)
 		p.keys += int64(len(names))
 		return err
 	})
 }
-
-// batchFunc processes the names from one step of a scan.
-type batchFunc func(ctx context.Context, names []string) error
 
 // addPages counts the keys' current pages.
 func (p *progress) addPages(keys []*key) {

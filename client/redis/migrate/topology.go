@@ -45,3 +45,11 @@ func (s *server) checkHasData(info map[string]string) error {
 	}
 	return nil
 }
+
+// checkStandalone returns an error if the server has only a part of its deployment's keys.
+func (s *server) checkStandalone() error {
+	if s.isCluster {
+		return fmt.Errorf("%s is a node of a Redis Cluster: only standalone servers are supported", s)
+	}
+	return nil
+}

@@ -30,6 +30,7 @@ type dataset struct {
 	database executor.Database
 	members  int
 	prefix   string
+	payloads map[string]string // by key
 }
 
 // datasetCommands fill a dataset. They have the syntax of testdata/metered_commands.txt.
@@ -39,11 +40,12 @@ var datasetCommands = []string{
 	"ZADD sorted [0 @#]", "GEOADD places [1.#1 2.#1 @#]",
 }
 
-func (d dataset) fill(m *meter) {
-	do := func(line string) {
+// fill returns d with its payloads.
+func (d dataset) fill(m *meter) dataset {
+	do := func(line string) resp.Reply {
 		args := d.expand(strings.Fields(line))
 		entry, _ := m.table.Lookup(args)
-		m.execute(&entry.Command, args, d.database) // A set rejects large members.
+		return m.execute(&entry.Command, args, d.database) // A set rejects large members.
 	}
 
 	for _, line := range datasetCommands {
@@ -56,6 +58,12 @@ func (d dataset) fill(m *meter) {
 	do("XGROUP CREATE stream idle 0")
 	do("XGROUP CREATE stream group 0")
 	do("XREADGROUP GROUP group consumer STREAMS stream >")
+
+	d.payloads = map[string]string{}
+	for key := range strings.FieldsSeq("text list hash integers sorted stream") {
+		d.payloads[key], _ = do("DUMP " + key).(string)
+	}
+	return d
 }
 
 // expand returns the arguments that the words of a case stand for.
@@ -80,6 +88,9 @@ func (d dataset) expand(words []string) (args []string) {
 func (d dataset) expandWord(word string, index int) string {
 	if text, isAwkward := awkwardArguments[word]; isAwkward {
 		return text
+	}
+	if key, isPayload := strings.CutPrefix(word, "dump:"); isPayload {
+		return d.payloads[key]
 	}
 	if strings.Trim(word, "-0") == "N" {
 		return strings.Replace(word, "N", strconv.Itoa(d.members), 1)
@@ -122,7 +133,7 @@ func meterCommands(m *meter) {
 		{name: "large members", database: 2, members: 2, prefix: strings.Repeat("m", 2<<20)},
 	}
 	for _, d := range datasets[:testsize.Choose(m.tb, 2, 3)] {
-		d.fill(m)
+		d = d.fill(m)
 		for _, words := range cases {
 			_, isTest := m.tb.(*testing.T) // A collection would leave a benchmark with cold caches.
 			m.weighs = isTest && testsize.Full(m.tb)

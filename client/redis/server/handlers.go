@@ -68,6 +68,8 @@ func newCommandTable(h commands.Host, log zerolog.Logger) (*commands.Table, hand
 		"select":   {onTransaction((*transaction).selectDatabase), immediate},
 		"flushdb":  {(*dispatcher).flush, 0},
 		"flushall": {(*dispatcher).flush, 0},
+		"replconf": {onSession((*session).replconf), 0},
+		"sync":     {(*dispatcher).sync, 0},
 
 		"subscribe":    {onSubscriber((*subscriber).subscribe, presence.Channel), whileSubscribed},
 		"psubscribe":   {onSubscriber((*subscriber).subscribe, presence.Pattern), whileSubscribed},

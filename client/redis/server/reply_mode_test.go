@@ -31,7 +31,7 @@ func TestReplies_StayAligned(t *testing.T) {
 		"skip multi":      {skip + "MULTI\nINCR a\nEXEC", "QUEUED [1] OK"},
 		"around multi":    {off + "MULTI\nINCR a\nEXEC\n" + on + "INCR a", "OK 2 OK"},
 		"subscriptions":   {off + "SUBSCRIBE a\nPING\nUNSUBSCRIBE\n" + on, `["subscribe" "a" 1] ["unsubscribe" "a" 0] OK OK`},
-		"replconf":        {"REPLCONF ACK 1\nREPLCONF GETACK *\nREPLCONF capa eof", "-UNSUPPORTED OK"},
+		"replconf":        {"REPLCONF ACK 1\nREPLCONF GETACK *\nREPLCONF listening-port 1", "-UNSUPPORTED OK"},
 		"reset":           {"RESET", "-UNSUPPORTED OK"},
 
 		// These close the connection before the final QUIT.

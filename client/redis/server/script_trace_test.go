@@ -23,7 +23,7 @@ func TestMonitor_ShowsCommandsOfScripts(t *testing.T) {
 		c := f.Connect()
 		c.Do(`EVAL "redis.call('set', 'job:' .. 1, 2); redis.call('SELECT', 3); redis.pcall('AUTH', 'x'); redis.call('GET', 'k')" 0`)
 		c.Do("MULTI", `EVAL "redis.call('INCR', 'n'); error('kept')" 0`, "GET n", "EXEC")
-		c.Do(`EVAL "redis.call('INCR', 'undone'); redis.call('DUMP', 'n')" 0`)
+		c.Do(`EVAL "redis.call('INCR', 'undone'); redis.call('LCS', 'n', 'n')" 0`)
 
 		require.Equal(f.T, []string{
 			`[0 lua] "set" "job:1" "2"`, `[3 lua] "SELECT" "3"`, `[3 lua] "GET" "k"`, `[0 lua] "INCR" "n"`,

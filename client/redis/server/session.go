@@ -34,6 +34,7 @@ type session struct {
 	library  library
 	database executor.Database
 	replies  replyMode
+	export   exportRequest
 	command  *commands.Entry // the one being handled
 }
 

@@ -125,7 +125,7 @@ move_out() {
   for m in app1 app2; do succeeds $m systemctl stop worker; done
   start_redis
   [ "$(ask app1 $old_redis/1 llen jobs)" = 20000 ] || fail "the copy has changed its source"
-  follow app1 flushall
+  follow app1 'copy --flush'
   shop app1 $old_redis verify
   shop app1 $old_redis finished
 

@@ -42,7 +42,7 @@ func requireProgram(t *testing.T, name string) {
 	build.DependOnSources(t)
 
 	if _, err := exec.LookPath(name); err != nil {
-		missing := name + " is not installed (conda-forge: package redis-server)"
+		missing := name + " is not installed: see .ci/install"
 		require.Empty(t, os.Getenv("CI"), missing)
 		t.Skip(missing)
 	}

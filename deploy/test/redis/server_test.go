@@ -54,12 +54,17 @@ func startReferenceRedis(t *testing.T) (address string) {
 
 // startRedis starts a Redis without persistence. It adds only options that every version accepts.
 func startRedis(t *testing.T, flags ...string) (address string) {
+	return startServer(t, "redis-server", flags...)
+}
+
+// startServer is like startRedis for any program with the options of redis-server.
+func startServer(t *testing.T, program string, flags ...string) (address string) {
 	addresses, err := cluster.FreeAddresses(t.Context(), 1)
 	require.NoError(t, err)
 	host, port, err := net.SplitHostPort(addresses[0])
 	require.NoError(t, err)
 
-	server := exec.CommandContext(t.Context(), "redis-server", "--bind", host, "--port", port, "--save", "")
+	server := exec.CommandContext(t.Context(), program, "--bind", host, "--port", port, "--save", "")
 	server.Args = append(server.Args, flags...)
 	server.Dir = t.TempDir()
 	log, err := server.StdoutPipe()
@@ -75,6 +80,6 @@ func startRedis(t *testing.T, flags ...string) (address string) {
 		}
 		lines = append(lines, scanner.Text())
 	}
-	require.FailNow(t, "redis-server failed to start", strings.Join(lines, "\n"))
+	require.FailNow(t, program+" failed to start", strings.Join(lines, "\n"))
 	return ""
 }

@@ -147,6 +147,14 @@ type Ref struct {
 // Matches reports whether p has the height and the totals that r expects. Otherwise the collection is corrupt.
 func (r Ref) Matches(p *Page) bool { return p.summary == r.summary }
 
+// LeafBytes returns the size of the entries in the page itself, which is 0 unless it is a leaf.
+func (r Ref) LeafBytes() int64 {
+	if r.height > 0 {
+		return 0
+	}
+	return r.bytes
+}
+
 // Page is a decoded page. It is immutable.
 type Page struct {
 	summary

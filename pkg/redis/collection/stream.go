@@ -88,6 +88,9 @@ func (s Stream) IDs(span Span) iter.Seq[StreamID] {
 	return decodeAll(s.main.scan(span, 0), func(e entry) StreamID { return decodeStreamID(e.key) })
 }
 
+// Sizes iterates over the stored sizes of the entries in span, without reading large ones.
+func (s Stream) Sizes(span Span) iter.Seq[int] { return decodeAll(s.main.scan(span, 0), entry.size) }
+
 // CountBelow returns the number of entries with a lower ID or, if orEqual is true, the same one.
 func (s Stream) CountBelow(id StreamID, orEqual bool) int {
 	return s.main.countBelow(id.key(), orEqual)

@@ -10,6 +10,8 @@ var connectionCommands = []struct {
 	{"Databases", "select", 2, false},
 	{"Databases", "flushdb", -1, false},
 	{"Databases", "flushall", -1, false},
+	{"Databases", "replconf", -1, true},
+	{"Databases", "sync", 1, true},
 
 	{"Pub/sub", "subscribe", -2, true},
 	{"Pub/sub", "psubscribe", -2, true},

@@ -15,8 +15,8 @@ import (
 
 // commandsByFlags lists the supported commands and subcommands under their flags in Redis 7.2.
 var commandsByFlags = map[string]string{
-	"readonly": `bitcount bitpos geodist geohash geopos georadius_ro georadiusbymember_ro geosearch getrange hgetall hkeys
-		hrandfield hscan hvals keys lindex lpos lrange memory|usage pfcount randomkey scan sdiff sinter smembers
+	"readonly": `bitcount bitpos dump geodist geohash geopos georadius_ro georadiusbymember_ro geosearch getrange hgetall
+		hkeys hrandfield hscan hvals keys lindex lpos lrange memory|usage pfcount randomkey scan sdiff sinter smembers
 		srandmember sscan substr sunion xinfo|consumers xinfo|groups xinfo|stream xpending xrange xrevrange zrandmember
 		zrange zrangebylex zrangebyscore zrevrange zrevrangebylex zrevrangebyscore zscan`,
 	"readonly fast": `bitfield_ro dbsize exists expiretime get getbit hexists hget hlen hmget hstrlen llen mget pexpiretime
@@ -28,7 +28,7 @@ var commandsByFlags = map[string]string{
 		zremrangebyrank zremrangebyscore`,
 	"write fast": `expire expireat getdel getex hdel lpop move persist pexpire pexpireat renamenx rpop smove spop srem
 		unlink xack xautoclaim xclaim xdel zpopmax zpopmin zrem`,
-	"write denyoom": `bitfield bitop copy geoadd geosearchstore linsert lmove lset mset msetnx pfmerge psetex rpoplpush
+	"write denyoom": `bitfield bitop copy geoadd geosearchstore linsert lmove lset mset msetnx pfmerge psetex restore rpoplpush
 		sdiffstore set setbit setex setrange sinterstore sunionstore xgroup|create xgroup|createconsumer zrangestore`,
 	"write denyoom fast": `append decr decrby getset hincrby hincrbyfloat hmset hset hsetnx incr incrby incrbyfloat lpush
 		lpushx pfadd rpush rpushx sadd setnx xadd xsetid zadd zincrby`,
@@ -50,6 +50,8 @@ var commandsByFlags = map[string]string{
 
 	"noscript loading stale": `client|caching client|getname client|id client|info client|reply client|setinfo
 		client|setname client|tracking`,
+	"admin noscript loading stale allow_busy":        "replconf",
+	"admin noscript no_async_loading no_multi":       "sync",
 	"noscript loading stale skip_slowlog":            "exec",
 	"noscript loading stale fast allow_busy":         "discard multi unwatch watch",
 	"noscript loading stale fast no_auth allow_busy": "auth hello quit",

@@ -15,7 +15,7 @@ func TestCommand_DescribesSupportedCommands(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()
 		c.Run(`
-			COMMAND INFO GeoAdd dump hexpire client|pause => [["geoadd" -5 [write denyoom] 1 1 1 [] [] [] []] nil nil nil]
+			COMMAND INFO GeoAdd lcs hexpire client|pause => [["geoadd" -5 [write denyoom] 1 1 1 [] [] [] []] nil nil nil]
 			COMMAND INFO mset => [["mset" -3 [write denyoom] 1 -1 2 [] [] [] []]]
 			COMMAND INFO brpop => [["brpop" -3 [write blocking] 1 -2 1 [] [] [] []]]
 			COMMAND INFO memory => [["memory" -2 [] 0 0 0 [] [] [] [["memory|usage" -3 [readonly] 2 2 1 [] [] [] []]]]]

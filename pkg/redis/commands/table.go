@@ -23,7 +23,7 @@
 //     [executor.Call.Notify].
 //   - Pass an element of a collection through [executor.Call.Hold] before returning it, which bounds the reply's memory.
 //
-// The package may import executor and the packages below it, including geo and hyperloglog.
+// The package may import executor and the packages below it, including geo, hyperloglog and rdb.
 package commands
 
 import (
@@ -84,6 +84,7 @@ func NewTable(host Host, log zerolog.Logger) *Table {
 	t.addAll("HyperLogLogs", hyperLogLogCommands())
 	t.addAll("Keys", keyCommands())
 	t.addAll("Keys", copyCommands())
+	t.addAll("Keys", dumpCommands())
 	t.addAll("Keys", sortCommands())
 	t.Add("Databases", &Entry{Command: reader("scan", -2, nil, newCursorTable(log).scan), ListsKeys: true})
 	t.Add("Databases", &Entry{Command: reader("keys", 2, nil, listKeys), ListsKeys: true})

@@ -10,13 +10,13 @@ import (
 
 // unsupportedCommands lists the other commands of Redis 7.2, which get a [resp.Failure]. A test compares it with a real
 // Redis.
-const unsupportedCommands = "dump fcall fcall_ro lcs restore restore-asking swapdb" + adminCommands
+const unsupportedCommands = "fcall fcall_ro lcs restore-asking swapdb" + adminCommands
 
 // adminCommands is the part of [unsupportedCommands] that monitoring tools, consoles and libraries try routinely.
 const adminCommands = `
 	function migrate object pfdebug pfselftest
-	acl bgrewriteaof bgsave debug failover lastsave latency lolwut module psync replconf replicaof
-	reset role save shutdown slaveof sync waitaof`
+	acl bgrewriteaof bgsave debug failover lastsave latency lolwut module psync replicaof
+	reset role save shutdown slaveof waitaof`
 
 // laterCommands lists the commands that Redis 8.8 has added since 7.2. They get the ERR of any unknown command, because
 // libraries try one, and take every other error as proof that it exists. The list only gives them a name in
@@ -56,6 +56,9 @@ func rejectCommand(name string, isMissing bool) resp.Reply {
 	switch {
 	case !isMissing:
 		return resp.Errorf(format, name)
+	case isListed("save bgsave", ascii.ToLower(name)):
+		return resp.Failuref(resp.CodeUnsupported, format+", because every write is on disk: for a file, run redis-cli --rdb FILE",
+			name).Routine()
 	case isListed(adminCommands, ascii.ToLower(name)):
 		return resp.Failuref(resp.CodeUnsupported, format, name).Routine()
 	}

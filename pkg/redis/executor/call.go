@@ -155,7 +155,7 @@ func (c *Call) Recreate(i int, t collection.Type) *collection.Collection {
 
 // Duplicate replaces to with the value and the TTL of from, which must be another item and exist. They share no pages.
 func (c *Call) Duplicate(from, to *Item) {
-	c.checkFitsCache(from, to)
+	c.checkFitsCache(from.peekContents(), to)
 	if from.IsString() {
 		to.Store(from.Value())
 	} else {
@@ -167,6 +167,24 @@ func (c *Call) Duplicate(from, to *Item) {
 		to.storeCollection(clone)
 	}
 	to.SetExpiry(from.Expiry())
+}
+
+// NewCollection returns an empty, open collection that belongs to no key until it is passed to [Call.Assign] for the ith.
+func (c *Call) NewCollection(i int, t collection.Type) *collection.Collection {
+	return c.open(c.Items[i].Key, collection.New(t))
+}
+
+// Assign replaces the value of the ith key, whatever its type, and keeps its TTL.
+func (c *Call) Assign(i int, v collection.Value) {
+	it := c.Items[i]
+	c.checkFitsCache(v, it)
+	if v.Collection == nil {
+		it.Store(v.Text)
+		return
+	}
+
+	it.discardPages()
+	it.storeCollection(v.Collection)
 }
 
 // Name returns what the client calls the ith key.

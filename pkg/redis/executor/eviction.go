@@ -71,12 +71,12 @@ func (c *Call) applyEvictions() {
 	}
 }
 
-// checkFitsCache raises a [resp.Failure] if to is in a cache that could not keep the value of from. It would displace all
+// checkFitsCache raises a [resp.Failure] if to is in a cache that could not keep v. It would displace all
 // other keys and then be evicted itself, after MOVE has deleted the original.
-func (c *Call) checkFitsCache(from, to *Item) {
-	size := int64(len(from.peekContents().Text))
-	if root := from.Collection(); root != nil {
-		size = root.Bytes()
+func (c *Call) checkFitsCache(v collection.Value, to *Item) {
+	size := int64(len(v.Text))
+	if v.Collection != nil {
+		size = v.Collection.Bytes()
 	}
 
 	if limit := c.cacheLimit(DatabaseOf(to.Key)); limit != 0 && size > limit/2 {

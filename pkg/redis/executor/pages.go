@@ -46,8 +46,8 @@ func cachedBytes(p *collection.Page) int64 {
 	return int64(overhead + p.Memory())
 }
 
-// get returns a page, or nil.
-func (c *PageCache) get(id PageID) *collection.Page {
+// Get returns a page, or nil.
+func (c *PageCache) Get(id PageID) *collection.Page {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p, _ := c.pages.Get(id)
@@ -99,7 +99,7 @@ func (s *pageSource) idOf(ref collection.Ref) PageID {
 
 // Cached implements [collection.Source].
 func (s *pageSource) Cached(ref collection.Ref) *collection.Page {
-	if page := s.x.workspace.Pages.get(s.idOf(ref)); page != nil && ref.Matches(page) {
+	if page := s.x.workspace.Pages.Get(s.idOf(ref)); page != nil && ref.Matches(page) {
 		return page
 	}
 	return nil

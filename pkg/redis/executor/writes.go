@@ -64,7 +64,7 @@ func (w *Workspace) pagePatch(it *Item, change *collection.Change, i int) *kv.Pa
 	}
 
 	id := PageID{w.Owner, change.Scope.Folder, change.Scope.ID, name}
-	origin := w.Pages.get(id)
+	origin := w.Pages.Get(id)
 	if origin == nil {
 		return nil
 	}

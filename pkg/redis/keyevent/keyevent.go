@@ -71,6 +71,7 @@ const (
 	XGroupDelConsumer
 	Expired
 	Evicted
+	Restore
 )
 
 // kind describes an event.
@@ -141,6 +142,7 @@ var kinds = [...]kind{
 	XGroupDelConsumer:    {name: "xgroup-delconsumer", class: "t"},
 	Expired:              {name: "expired", class: "x"},
 	Evicted:              {name: "evicted", class: "e"},
+	Restore:              {name: "restore", class: "g"},
 }
 
 // kind returns the zero value for an event of a later release.

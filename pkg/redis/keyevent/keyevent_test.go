@@ -13,7 +13,7 @@ func TestEvents_KeepTheirNumbers(t *testing.T) {
 		setbit pfadd lpush rpush lpop rpop linsert lset lrem ltrim sortstore hset hincrby hincrbyfloat hdel sadd srem spop
 		sinterstore sunionstore sdiffstore zadd zincr zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax
 		zinterstore zunionstore zdiffstore zrangestore geosearchstore georadiusstore xadd xtrim xdel xsetid xgroup-create
-		xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer expired evicted`
+		xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer expired evicted restore`
 
 	names := strings.Fields(stored)
 	for i, name := range names {

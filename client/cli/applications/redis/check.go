@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/cli/framework"
-	"understudy.example/client/internal/show"
 	"understudy.example/client/operations/program"
 	"understudy.example/client/redis/migrate"
 	"understudy.example/pkg/problem"
@@ -20,8 +19,8 @@ type checkCommand struct {
 
 func (c *checkCommand) Spec() framework.Spec {
 	return framework.Spec{
-		Use:   "check URL",
-		Short: "Report whether the workload of a running Redis fits",
+		Use:   "check URL|FILE",
+		Short: "Report whether the workload of a Redis, or an RDB file, fits",
 		Long: `
 
 It reads the statistics and all data, and writes nothing. It exits with 0 if
@@ -39,14 +38,12 @@ the workload fits, with 1 if not, and with 3 or 4 if it cannot read Redis.
 }
 
 func (c *checkCommand) Run(ctx context.Context, s framework.Session) error {
-	endpoint, err := c.server.resolve(ctx, s)
+	from, err := c.server.source(ctx, s)
 	if err != nil {
 		return err
 	}
 
-	progress := show.NewProgress(s.Stderr)
-	report, err := migrate.Check(ctx, endpoint, migrate.Options{Timeout: s.Timeout, Progress: progress.ShowText})
-	progress.End()
+	report, err := withProgress(s, func(o migrate.Options) (migrate.Report, error) { return migrate.Check(ctx, from, o) })
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/client/cli/framework"
 	"understudy.example/client/internal/safepath"
+	"understudy.example/client/internal/show"
 	"understudy.example/client/redis/migrate"
 	"understudy.example/pkg/sys/envfile"
 	"understudy.example/pkg/sys/textfile"
@@ -22,10 +23,12 @@ const redisURLHelp = `
 A URL is redis://[USER:PASSWORD@]HOST[:PORT][/N], rediss:// for TLS (set
 SSL_CERT_FILE for a private CA, or add ?ssl_cert_reqs=none to skip
 verification), or unix:///PATH[?db=N]. A path that ends in .env stands for
-the REDIS_URL in that file, which keeps its password out of ps.`
+the REDIS_URL in that file, which keeps its password out of ps. Any other
+path is an RDB file.`
 
-// redisOperand is a Redis URL, and the other sources of its password.
+// redisOperand is an RDB file, or a Redis URL and the other sources of its password.
 type redisOperand struct {
+	file           migrate.File // if set, there is no endpoint
 	endpoint       migrate.Endpoint
 	envFile        string // if set, resolve reads the endpoint from this file
 	passwordFile   string
@@ -38,11 +41,25 @@ func (o *redisOperand) register(f *pflag.FlagSet, flag, variable string) {
 }
 
 func (o *redisOperand) parse(operand string) error {
-	if strings.HasSuffix(operand, ".env") && !strings.Contains(operand, ":") {
+	// A mistyped URL must not become a path, because errors would then quote its password.
+	isPath := !strings.ContainsAny(operand, ":@") && operand != ""
+	switch {
+	case strings.HasSuffix(operand, ".env") && !strings.Contains(operand, ":"):
 		o.envFile = operand
-		return nil
+	case isPath, strings.HasSuffix(operand, ".rdb") && !strings.Contains(operand, "://"):
+		o.file = migrate.File(operand)
+	default:
+		return o.parseURL(operand)
 	}
-	return o.parseURL(operand)
+	return nil
+}
+
+// source is like [redisOperand.resolve], but may also return a file.
+func (o *redisOperand) source(ctx context.Context, s framework.Session) (migrate.Source, error) {
+	if o.file != "" {
+		return o.file, nil
+	}
+	return o.resolve(ctx, s)
 }
 
 func (o *redisOperand) parseURL(url string) (err error) {
@@ -114,4 +131,16 @@ func (o *redisOperand) resolve(ctx context.Context, s framework.Session) (migrat
 		return o.endpoint, fmt.Errorf("%s is empty: write the password to it, or remove --%s", o.passwordFile, o.flag)
 	}
 	return o.endpoint.WithPassword(password), nil
+}
+
+// withProgress calls run with options that show its progress, in a log if there is no terminal.
+func withProgress[T any](s framework.Session, run func(migrate.Options) (T, error)) (T, error) {
+	progress := show.NewProgress(s.Stderr)
+	defer progress.End()
+
+	options := migrate.Options{Timeout: s.Timeout, Progress: progress.ShowText}
+	if !show.IsTerminal(s.Stderr) {
+		options.Progress = framework.LogProgress(s)
+	}
+	return run(options)
 }
