@@ -207,13 +207,15 @@ func (x *export) Fetch(refs []collection.Ref) *collection.Page {
 		x.check(fmt.Errorf("%w: the page %s is missing or malformed", collection.ErrCorrupt, x.idOf(refs[0]).Key()))
 	}
 
+	// Inner nodes are left to the tree, whose request for them is what reveals their children here.
 	var children []collection.Ref
 	for _, ref := range refs {
 		if parent := x.Cached(ref); parent != nil {
 			children = append(children, parent.Refs(ref.ID)...)
 		}
 	}
-	x.upcoming = slices.Insert(x.upcoming, 0, children...)
+	leaves := slices.DeleteFunc(children, func(ref collection.Ref) bool { return ref.LeafBytes() == 0 })
+	x.upcoming = slices.Insert(x.upcoming, 0, leaves...)
 	return page
 }
 

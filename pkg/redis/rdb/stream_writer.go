@@ -21,14 +21,20 @@ func (w *Writer) stream(s collection.Stream) {
 
 	var first collection.StreamID
 	var entries []collection.StreamEntry
+	var node listpack
 	for e := range s.Range(s.Whole()) {
 		if first == (collection.StreamID{}) {
 			first = e.ID
 		}
 		if entries = append(entries, e); len(entries) == int(lengths[0]) {
-			w.node(entries)
-			clear(entries)
-			entries, lengths = entries[:0], lengths[1:]
+			node.addEntries(entries)
+			w.count(rawIDBytes)
+			w.rawID(entries[0].ID)
+			w.listpack(node)
+
+			clear(entries) // They may be large.
+			clear(node)
+			entries, node, lengths = entries[:0], node[:0], lengths[1:]
 		}
 	}
 
@@ -61,9 +67,9 @@ func nodeLengths(s collection.Stream) (lengths []uint8) {
 	return lengths
 }
 
-func (w *Writer) node(entries []collection.StreamEntry) {
+// addEntries makes p a node of a stream.
+func (p *listpack) addEntries(entries []collection.StreamEntry) {
 	base := entries[0]
-	var p listpack
 	p.addIntegers(int64(len(entries)), 0, int64(len(base.Fields)/2))
 	for pair := range slices.Chunk(base.Fields, 2) {
 		p.addText(pair[0])
@@ -73,7 +79,7 @@ func (w *Writer) node(entries []collection.StreamEntry) {
 	for _, e := range entries {
 		checkPortable(e)
 		milliseconds, sequence := int64(e.ID.Milliseconds-base.ID.Milliseconds), int64(e.ID.Sequence-base.ID.Sequence)
-		before := len(p)
+		before := len(*p)
 		if haveSameNames(e, base) {
 			p.addIntegers(entrySharesNames, milliseconds, sequence)
 			for pair := range slices.Chunk(e.Fields, 2) {
@@ -85,12 +91,8 @@ func (w *Writer) node(entries []collection.StreamEntry) {
 				p.addText(text)
 			}
 		}
-		p.addIntegers(int64(len(p) - before))
+		p.addIntegers(int64(len(*p) - before))
 	}
-
-	w.count(rawIDBytes)
-	w.rawID(base.ID)
-	w.listpack(p)
 }
 
 // checkPortable fails for an entry that has no portable encoding; see [appendBackLength]. A server that expects the other
