@@ -186,6 +186,7 @@ type Evaluator struct {
 	owner     uint64
 	clock     executor.Clock
 	sequences *simplelru.LRU[uint64, uint64] // by connection, the serial of the last offer that has run completely
+	differ    kv.Differ                      // keeps its index from one run to the next
 }
 
 // NewEvaluator returns an evaluator that remembers nothing. It calls onPanic for each bug that it has logged and survived.
@@ -248,7 +249,9 @@ func (c *call) OnRecord() {
 	for connection, serial := range c.latest.completed {
 		c.sequences.Add(connection, serial)
 	}
+
+	// The map has the new pages. Most are never read, and decoded ones would only keep the garbage collector busy.
 	for _, change := range c.latest.changes {
-		c.latest.Pages.Apply(c.owner, change.Change)
+		c.latest.Pages.Drop(c.owner, change.Change)
 	}
 }

@@ -65,12 +65,13 @@ type run struct {
 
 func newRun(e *Evaluator, reader *store.Reader, pinned []scripting.Handle) *run {
 	r := &run{evaluator: e, caches: e.node.loadCaches(), reader: reader, pinned: pinned, completed: map[uint64]uint64{}}
+	e.differ.Searches = maxSearches
 	r.Workspace = executor.Workspace{
 		Pages:    r.caches.pages,
 		Owner:    e.owner,
 		Geometry: e.node.options.Geometry,
 		Log:      zerolog.Nop(), // The proxy reports a corrupt collection.
-		Differ:   &kv.Differ{Searches: maxSearches},
+		Differ:   &e.differ,
 		Revision: reader.Revision(),
 		Items:    map[string]*executor.Item{},
 	}

@@ -13,11 +13,11 @@ import (
 
 // This file measures the [rounds.Cost] of the commands that bypass the rounds.
 
-// chargedTxn is like [Engine.mergedTxn], but adds its time to the programs that write very many keys. They bypass the
-// committer, but other writes wait for them on the primary.
+// chargedTxn sends a transaction from [translate], if possible with those of other connections. It adds its time to the
+// programs that write very many keys. They bypass the committer, but other writes wait for them on the primary.
 func (c *Conn) chargedTxn(ctx context.Context, t *kv.Txn, programs []*Program) (*kv.TxnResult, error) {
 	if !slices.ContainsFunc(programs, (*Program).HasManyKeys) || !t.Writes() {
-		return c.engine.mergedTxn(ctx, c.client, t)
+		return c.engine.join(ctx, c.client, t).await()
 	}
 
 	ctx, elapsed := c.startTimer(ctx)

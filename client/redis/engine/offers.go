@@ -66,6 +66,10 @@ type flight struct {
 // executeInPrimary offers the first programs until one has its reply. It returns 0 and no error if they must run in the
 // proxy.
 func (c *Conn) executeInPrimary(ctx context.Context, id kv.MapID, programs []*Program) (finished int, err error) {
+	if !c.needsPrimary(programs) {
+		return 0, nil
+	}
+
 	for finished == 0 && err == nil {
 		f, t := c.newFlight(id, c.engine.offerable(programs), false)
 		if f == nil {
@@ -185,14 +189,7 @@ func TakeFinished(programs []*Program) (finished int) {
 
 // newFlight returns an offer of programs and its transaction, or nil if they are better run in the proxy.
 func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool) (*flight, *kv.Txn) {
-	if len(programs) == 0 {
-		return nil, nil
-	}
-
-	// Reads go through the journal only while they must follow a write, or one write would send all later ones there.
-	f := &flight{mapID: id, programs: slices.Clone(programs), mayWrite: slices.ContainsFunc(programs, (*Program).MayWrite)}
-	followsWrite := slices.ContainsFunc(c.sequence.flights, func(earlier *flight) bool { return earlier.mayWrite })
-	if !f.mayWrite && !followsWrite && !slices.ContainsFunc(programs, (*Program).readsClock) {
+	if len(programs) == 0 || !c.needsPrimary(programs) {
 		return nil, nil
 	}
 	if !c.client.AdmitsReply(offer.MaxVerdictBytes) { // A reply from the primary cannot be undone.
@@ -209,6 +206,7 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 		}
 	}
 
+	f := &flight{mapID: id, programs: slices.Clone(programs), mayWrite: slices.ContainsFunc(programs, (*Program).MayWrite)}
 	c.sequence.serial++
 	o.Header = offer.Header{
 		Release:          c.engine.options.Release,
@@ -222,6 +220,13 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 		o.Scripts = scriptsOf(programs)
 	}
 	return f, &kv.Txn{Map: id, IsFirstAttempt: true, Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}
+}
+
+// needsPrimary reports whether programs are worth an offer. Reads go through the journal only while they must follow a write,
+// or one write would send all later ones there.
+func (c *Conn) needsPrimary(programs []*Program) bool {
+	return slices.ContainsFunc(programs, func(p *Program) bool { return p.MayWrite() || p.readsClock() }) ||
+		slices.ContainsFunc(c.sequence.flights, func(earlier *flight) bool { return earlier.mayWrite })
 }
 
 func (p *Program) encodable() offer.Program { return offer.ProgramOf(&p.Program.Program) }

@@ -102,7 +102,7 @@ func (c *Cache) Lookup(t *kv.Txn) *kv.TxnResult {
 	if s == nil || s.mapID != t.Map {
 		return nil
 	}
-	found := s.entries.getAll(t.Then)
+	found := s.entries.appendAll(make([]*entry, 0, 32), t.Then) // A constant size needs no allocation.
 	if found == nil {
 		return nil
 	}
@@ -143,7 +143,7 @@ func (c *Cache) Renew(t *kv.Txn) bool {
 	}
 
 	var bytes int64
-	for i, e := range s.entries.getAll(t.Then) {
+	for i, e := range s.entries.appendAll(nil, t.Then) {
 		if s.table.ChangedAfter(t.Then[i].Key, e.seq) {
 			return false
 		}
@@ -175,7 +175,7 @@ func (c *Cache) noteHit(s *source, uptime time.Duration) {
 
 // Txn implements [kv.Service]. It always sends t to the cluster.
 func (c *Cache) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	if !IsCacheable(t) {
+	if !t.AllowReadLease {
 		return c.Service.Txn(ctx, t)
 	}
 
@@ -203,6 +203,8 @@ func (c *Cache) fetch(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 
 	s.confirmedAt.Store(max(s.confirmedAt.Load(), sentAt)) // Losing a race only shortens the time.
-	s.entries.addAll(t.Then, res)
+	if IsCacheable(t) {                                    // Other reads, such as those of EXISTS, only make the existing entries usable again.
+		s.entries.addAll(t.Then, res)
+	}
 	return res, nil
 }

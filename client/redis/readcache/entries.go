@@ -52,12 +52,11 @@ func newEntries(maxBytes int64) *entries {
 	return s
 }
 
-// getAll returns an entry for each read. It returns nil if one is missing, or if a node might reject that much data.
-func (s *entries) getAll(reads []kv.Op) []*entry {
+// appendAll appends an entry for each read. It returns nil if one is missing, or if a node might reject that much data.
+func (s *entries) appendAll(found []*entry, reads []kv.Op) []*entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	var found []*entry
 	var bytes int64
 	for i := range reads {
 		e, ok := s.lru.Get(reads[i].Key)

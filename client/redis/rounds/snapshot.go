@@ -150,6 +150,10 @@ func (s *snapshot) load(reads []keyRead, withIntents, withPeers bool) (intents, 
 		s.Items[r.key] = executor.NewItem(r.key, stored)
 	}
 
+	if len(internal) == 0 { // A plain read needs no priority.
+		return intents{}, nil
+	}
+
 	s.peerHeaders = res.Op(len(reads) + 1).Entries
 	return newIntents(res.Revision, res.Op(len(reads)).Entries), nil
 }

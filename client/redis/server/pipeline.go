@@ -124,11 +124,16 @@ func (p *pipeline) flush() {
 	defer p.budget.releasePipeline()
 	p.awaitOffers()
 
+	p.inputBytes = 0
+	p.running = nil
+	if len(p.programs) == 0 {
+		return
+	}
+
 	programs := p.programs
 	p.running = p.slots
+	defer p.reuse(p.programs, p.slots)
 	p.programs, p.slots = nil, nil
-	defer func() { p.running = nil }()
-	p.inputBytes = 0
 	engine.ShareRejections(programs)
 
 	// Tracking may be the step that waits for a new primary, so it counts toward the latency of the first replies.
@@ -153,11 +158,26 @@ func (p *pipeline) flush() {
 			latency = 0
 		}
 
+		for _, program := range programs[:finished] {
+			program.Release()
+		}
 		clear(programs[:finished]) // The replies may be large.
 		programs, p.running = programs[finished:], p.running[finished:]
 		window = max(1, 2*finished)
 	}
 	discardTraces(programs)
+}
+
+// reuse ends a flush. It keeps the slices of a small batch for the next one, which would otherwise grow them again.
+func (p *pipeline) reuse(programs []*engine.Program, slots []replySlot) {
+	const maxReused = 32
+
+	p.running = nil
+	if cap(programs) <= maxReused && cap(slots) <= maxReused {
+		clear(programs)
+		clear(slots)
+		p.programs, p.slots = programs[:0], slots[:0]
+	}
 }
 
 // track records the keys that a program is about to read, if the client may cache them.

@@ -18,6 +18,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	mathrand "math/rand/v2"
 
 	"understudy.example/pkg/kv"
 )
@@ -156,7 +157,7 @@ type Collection struct {
 
 // New returns an empty collection with a provisional ID. See [Collection.Encode].
 func New(t Type) *Collection {
-	c := &Collection{id: NewID(), kind: t}
+	c := &Collection{id: ID(max(1, mathrand.Uint64())), kind: t} // No page has that ID, so it need not be unique.
 	if t == TypeStream {
 		c.index.root = newStreamRecords()
 	}
@@ -183,17 +184,23 @@ func (c *Collection) IsModified() bool { return c.isModified }
 
 // Open returns a copy of c in constant time. Afterwards c must not be modified, and its earlier copies must not be used.
 func (c *Collection) Open(source Source, g Geometry) *Collection {
-	opened := *c
-	opened.isModified = false
+	opened := &struct { // One allocation holds both.
+		Collection
+		session
+	}{Collection: *c}
+	c = &opened.Collection
+	c.isModified = false
 
-	s := &session{id: c.id, shape: c.kind, source: source, geometry: g, token: new(token), isModified: &opened.isModified}
-	opened.main.session = s
-	opened.index.session = s
-	if c.kind == TypeStream { // Groups need wide nodes, so that one commit can delete a million deliveries.
-		opened.index.session = new(*s)
-		opened.index.shape = TypeHash
+	opened.session = session{
+		id: c.id, shape: c.kind, source: source, geometry: g, token: token(lastToken.Add(1)), isModified: &c.isModified,
 	}
-	return &opened
+	c.main.session = &opened.session
+	c.index.session = &opened.session
+	if c.kind == TypeStream { // Groups need wide nodes, so that one commit can delete a million deliveries.
+		c.index.session = new(opened.session)
+		c.index.shape = TypeHash
+	}
+	return c
 }
 
 // trees returns the trees that are stored, unless they are empty.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
@@ -34,8 +35,8 @@ var ErrVersion = errors.New("unknown version of the collection format")
 
 func rootPrefix(id ID) string { return marker + bigEndian(uint64(id)) }
 
-func newRoot(id ID, t Type) []byte {
-	return append([]byte(rootPrefix(id)), formatVersion, byte(t), 0, 0, 0, 0)
+func appendHeader(b []byte, id ID, t Type) []byte {
+	return append(binary.BigEndian.AppendUint64(append(b, marker...), uint64(id)), formatVersion, byte(t), 0, 0, 0, 0)
 }
 
 func seal(key string, root []byte) string {
@@ -48,7 +49,7 @@ func EncodeString(key, text string) string {
 	if !redisformat.IsRoot(key, text) {
 		return text
 	}
-	return seal(key, append(newRoot(0, TypeString), text...))
+	return seal(key, append(appendHeader(nil, 0, TypeString), text...))
 }
 
 // WithID returns a valid root with another ID. The pages keep their names and their contents.
@@ -287,11 +288,16 @@ func (c *Change) Name(index int) PageName {
 // Encode returns the change that stores c under key, which the caller has read at revision of the map. Only a stream may
 // be empty. A collection that gets its first pages is stored with a new ID.
 func (c *Collection) Encode(key string, g Geometry, revision kv.Revision) *Change {
-	e := &encoder{budget: maxEmbeddedBytes, maxNodeBytes: 2 * g.PageBytes, isSmall: c.Bytes() <= g.inlineBytes(c.kind)}
-	e.Scope = Scope{Folder: pageFolder(key), ID: c.id, Batch: newIDAt(key, revision)}
-	e.Origins = map[int]PageName{}
+	e := &encoder{
+		Change:       &Change{Scope: Scope{Folder: pageFolder(key), ID: c.id}},
+		newID:        func() ID { return newIDAt(key, revision) },
+		isSmall:      c.Bytes() <= g.inlineBytes(c.kind),
+		maxNodeBytes: 2 * g.PageBytes,
+		budget:       maxEmbeddedBytes,
+	}
 
-	root := binary.AppendUvarint(newRoot(c.id, c.kind), uint64(c.Len()))
+	buffer := getBuffer()
+	root := binary.AppendUvarint(appendHeader(*buffer, c.id, c.kind), uint64(c.Len()))
 	for _, counter := range c.counters() {
 		root = binary.AppendUvarint(root, *counter)
 	}
@@ -315,15 +321,16 @@ func (c *Collection) Encode(key string, g Geometry, revision kv.Revision) *Chang
 
 	root[versionOffset] = c.version(e.HasOverflow)
 	if e.hasPages && !c.HasPages() {
-		e.Scope.ID = newIDAt(key, revision)
+		e.Scope.ID = e.newID()
 		copy(root, rootPrefix(e.Scope.ID))
 	}
 	e.Root = seal(key, root)
+	putBuffer(buffer, root)
 
 	whole := Scope{Folder: e.Scope.Folder, ID: e.Scope.ID}
 	if c.HasPages() && !e.hasPages {
 		e.Ops = whole.DeleteOps()
-		return &e.Change
+		return e.Change
 	}
 	if e.hasPages && c.ownerKey != key {
 		e.Ops = append(e.Ops, kv.Op{Kind: kv.OpPut, Key: whole.OwnerKey(), Value: key})
@@ -331,7 +338,7 @@ func (c *Collection) Encode(key string, g Geometry, revision kv.Revision) *Chang
 	for _, name := range e.Dropped {
 		e.Ops = append(e.Ops, kv.Op{Kind: kv.OpDelete, Key: whole.PageKey(name)})
 	}
-	return &e.Change
+	return e.Change
 }
 
 // version returns the lowest version that c's root can have.
@@ -350,28 +357,47 @@ func (c *Collection) version(addsOverflow bool) byte {
 	return formatVersion
 }
 
+// buffers holds the space in which roots and pages are encoded, before they are copied into strings.
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
+func getBuffer() *[]byte { return buffers.Get().(*[]byte) }
+
+// putBuffer returns a buffer to the pool, with the slice that it has grown into.
+func putBuffer(buffer *[]byte, grown []byte) {
+	if cap(grown) <= 2*maxEmbeddedBytes {
+		*buffer = grown[:0]
+		buffers.Put(buffer)
+	}
+}
+
 type encoder struct {
-	Change
+	*Change
+	newID        func() ID
 	isSmall      bool // all nodes that are in memory should be embedded
 	maxNodeBytes int  // of any other embedded node
 	budget       int
 	hasPages     bool
-	spare        []byte // a buffer for the next page
 }
 
-// addPage adds a page for n, and returns its name.
-func (e *encoder) addPage(n *node, height int) PageName {
-	page := e.spare
-	e.spare = nil // The pages of n's children are added in the meantime.
-	if page == nil {
-		page = make([]byte, 0, n.size()+entryOverhead)
+// nextName returns the name of the next page. Most changes add none, and so need no batch.
+func (e *encoder) nextName() PageName {
+	if e.Scope.Batch == 0 {
+		e.Scope.Batch = e.newID()
+		e.Origins = map[int]PageName{}
 	}
+	return e.Name(len(e.Pages))
+}
 
-	page = e.appendNode(append(page, formatVersion, byte(height)), n, false, edges{})
-	e.spare = page[:0]
+// addPage adds a page for n, after those of its children, and returns its name.
+func (e *encoder) addPage(n *node, height int) PageName {
+	buffer := getBuffer()
+	page := append(slices.Grow(*buffer, n.size()+entryOverhead), formatVersion, byte(height))
+	page = e.appendNode(page, n, false, edges{})
 
+	name := e.nextName()
 	e.Pages = append(e.Pages, string(page))
-	return e.Name(len(e.Pages) - 1)
+	putBuffer(buffer, page)
+	return name
 }
 
 // appendLink appends l. If its node is in memory, it embeds that or adds a page for it.

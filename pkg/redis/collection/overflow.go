@@ -78,7 +78,7 @@ func (t *tree) complete(e entry) entry {
 // addOverflow adds the parts of an entry, and returns the name of the first.
 func (e *encoder) addOverflow(rest entry) PageName {
 	e.HasOverflow = true
-	first := e.Name(len(e.Pages))
+	first := e.nextName()
 
 	for rest.value != "" {
 		cut := min(len(rest.value), partBytes-len(rest.key))

@@ -97,7 +97,7 @@ func FuzzDecode_OverflowRoot(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, kind byte, body []byte) {
-		header := newRoot(1, Type(kind))
+		header := appendHeader(nil, 1, Type(kind))
 		header[versionOffset] = redisformat.OverflowVersion
 		root := seal(testKey, append(header, body...))
 

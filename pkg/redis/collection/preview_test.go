@@ -119,7 +119,7 @@ func TestPreview_BoundsPages(t *testing.T) {
 // Forged pages can have the expected size without adding to the text, which would then never reach its limit.
 func TestText_RejectsPagesWithKeys(t *testing.T) {
 	root := NewLargeString(patterned(8*partBytes)).Encode(testKey, DefaultGeometry, 1).Root
-	var forged encoder
+	forged := encoder{Change: new(Change), newID: NewID}
 	forged.addPage(&node{entries: []entry{{key: patterned(partBytes)}}}, 0)
 
 	r, err := NewReader(testKey, root, 1, func(string, kv.Revision) (string, error) { return forged.Pages[0], nil })

@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 	"sort"
+	"sync/atomic"
 
 	"understudy.example/pkg/kv"
 )
@@ -48,12 +49,14 @@ type session struct {
 	shape      Type // whose limits on the width of nodes apply
 	source     Source
 	geometry   Geometry
-	token      *token
+	token      token
 	isModified *bool
 }
 
 // token marks the nodes that a session may modify in place. Unlike the session, it keeps no old version alive.
-type token struct{ _ byte }
+type token uint64
+
+var lastToken atomic.Uint64
 
 type entry struct {
 	key, value string
@@ -92,7 +95,7 @@ func (l *link) size() int { return linkOverhead + len(l.separator) }
 type node struct {
 	entries  []entry
 	children []link
-	owner    *token
+	owner    token
 }
 
 func (n *node) length() int { return len(n.entries) + len(n.children) }
@@ -186,6 +189,9 @@ func (n *node) locate(at *target) (i, skipped int) {
 	return i, skipped
 }
 
+// emptyNode belongs to no session, so it is never modified.
+var emptyNode = new(node)
+
 // cached returns l's node if that needs no read, and otherwise nil.
 func (t *tree) cached(l *link) *node {
 	t.source.Spend(nodeSteps)
@@ -193,7 +199,7 @@ func (t *tree) cached(l *link) *node {
 	case l.node != nil:
 		return l.node
 	case l.count == 0:
-		return new(node)
+		return emptyNode
 	}
 
 	t.source.Spend(pageSteps)

@@ -18,7 +18,10 @@ func keyCommands() []executor.Command {
 	return []executor.Command{
 		{Name: "del", Arity: -2, Keys: allKeys, ExistenceOnly: always, Run: del, Native: nativeDel, OnlyDeletes: true},
 		{Name: "unlink", Arity: -2, Keys: allKeys, ExistenceOnly: always, Run: del, Native: nativeDel, OnlyDeletes: true},
-		{Name: "exists", Arity: -2, Keys: allKeys, ExistenceOnly: always, Run: exists, Native: nativeExists, ReadOnly: true},
+		{
+			Name: "exists", Arity: -2, Keys: allKeys, ExistenceOnly: always, Run: exists, Native: nativeExists,
+			FromReads: countFound, ReadOnly: true,
+		},
 		{Name: "touch", Arity: -2, Keys: allKeys, ExistenceOnly: always, Run: exists, ReadOnly: true},
 		reader("type", 2, firstKey, typeOf),
 		writer("rename", 3, allKeys, rename),
@@ -268,6 +271,14 @@ func ttlCommand(name string, unit timeUnit) executor.Command {
 }
 
 // countSucceeded returns how many conditional operations found their condition true.
+func countFound(results []kv.OpResult) resp.Reply {
+	var count int64
+	for _, result := range results {
+		count += int64(len(result.Entries))
+	}
+	return count
+}
+
 func countSucceeded(results []kv.OpResult) resp.Reply {
 	var count int64
 	for _, result := range results {

@@ -31,9 +31,9 @@ func listCommands() []executor.Command {
 		writer("linsert", 5, firstKey, linsert),
 		writer("lrem", 4, firstKey, lrem),
 		writer("ltrim", 4, firstKey, ltrim),
-		blocker("blpop", -3, keysBeforeTimeout, listPops.popOneOrBlock(head)),
-		blocker("brpop", -3, keysBeforeTimeout, listPops.popOneOrBlock(tail)),
-		blocker("blmpop", -5, countedKeys(2), listPops.popManyOrBlock),
+		listPops.blockingPop("blpop", head),
+		listPops.blockingPop("brpop", tail),
+		listPops.blockingPopMany("blmpop"),
 		blocker("blmove", 6, firstTwoKeys, blmove),
 		// BRPOPLPUSH source destination timeout
 		blocker("brpoplpush", 4, firstTwoKeys, func(c *executor.Call) resp.Reply { return moveOrBlock(c, tail, head) }),

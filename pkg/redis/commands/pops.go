@@ -2,6 +2,7 @@ package commands
 
 import (
 	"slices"
+	"strconv"
 
 	"understudy.example/pkg/redis/ascii"
 	"understudy.example/pkg/redis/collection"
@@ -66,8 +67,8 @@ func (f popFamily) parseEnd(word string) end {
 }
 
 // BLPOP|BRPOP|BZPOPMIN|BZPOPMAX key [key ...] timeout
-func (f popFamily) popOneOrBlock(e end) func(*executor.Call) resp.Reply {
-	return func(c *executor.Call) resp.Reply {
+func (f popFamily) blockingPop(name string, e end) executor.Command {
+	cmd := blocker(name, -3, keysBeforeTimeout, func(c *executor.Call) resp.Reply {
 		timeout := timeoutArg(c, c.Args[len(c.Args)-1])
 		key := firstExisting(c)
 		if key < 0 {
@@ -75,7 +76,9 @@ func (f popFamily) popOneOrBlock(e end) func(*executor.Call) resp.Reply {
 			return resp.NullArray{}
 		}
 		return append([]resp.Reply{c.Name(key)}, f.pop(c, key, e, 1)...)
-	}
+	})
+	cmd.WithKeys = func(args, names []string) []string { return slices.Concat(args[:1], names, args[len(args)-1:]) }
+	return cmd
 }
 
 // LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
@@ -87,13 +90,20 @@ func (f popFamily) popMany(c *executor.Call) resp.Reply {
 
 // BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]
 // BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
-func (f popFamily) popManyOrBlock(c *executor.Call) resp.Reply {
-	e, count := f.parseMany(c.Args[2:])
-	timeout := timeoutArg(c, c.Args[1])
-	if firstExisting(c) < 0 {
-		c.Block(c.Items, f.kind, timeout)
+func (f popFamily) blockingPopMany(name string) executor.Command {
+	keys := countedKeys(2)
+	cmd := blocker(name, -5, keys, func(c *executor.Call) resp.Reply {
+		e, count := f.parseMany(c.Args[2:])
+		timeout := timeoutArg(c, c.Args[1])
+		if firstExisting(c) < 0 {
+			c.Block(c.Items, f.kind, timeout)
+		}
+		return f.popFromFirst(c, e, count)
+	})
+	cmd.WithKeys = func(args, names []string) []string {
+		return slices.Concat(args[:2], []string{strconv.Itoa(len(names))}, names, args[3+len(keys(args)):])
 	}
-	return f.popFromFirst(c, e, count)
+	return cmd
 }
 
 const replyNoKeys = resp.ErrorReply("ERR numkeys should be greater than 0")

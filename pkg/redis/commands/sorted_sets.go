@@ -49,9 +49,9 @@ func sortedSetCommands() []executor.Command {
 		writer("zpopmin", -2, firstKey, head.popByScore),
 		writer("zpopmax", -2, firstKey, tail.popByScore),
 		writer("zmpop", -4, countedKeys(1), sortedSetPops.popMany),
-		blocker("bzpopmin", -3, keysBeforeTimeout, sortedSetPops.popOneOrBlock(head)),
-		blocker("bzpopmax", -3, keysBeforeTimeout, sortedSetPops.popOneOrBlock(tail)),
-		blocker("bzmpop", -5, countedKeys(2), sortedSetPops.popManyOrBlock),
+		sortedSetPops.blockingPop("bzpopmin", head),
+		sortedSetPops.blockingPop("bzpopmax", tail),
+		sortedSetPops.blockingPopMany("bzmpop"),
 	}
 }
 

@@ -17,8 +17,8 @@ import (
 
 func stringCommands() []executor.Command {
 	return []executor.Command{
-		{Name: "get", Arity: 2, Keys: firstKey, Run: get, Native: nativeGet, ReadOnly: true},
-		{Name: "mget", Arity: -2, Keys: allKeys, Run: mget, Native: nativeMget, ReadOnly: true},
+		{Name: "get", Arity: 2, Keys: firstKey, Run: get, FromReads: getFromReads, ReadOnly: true},
+		{Name: "mget", Arity: -2, Keys: allKeys, Run: mget, FromReads: mgetFromReads, ReadOnly: true},
 		writer("getex", -2, firstKey, getex),
 		writer("getdel", 2, firstKey, getdel),
 		reader("strlen", 2, firstKey, strlen),
@@ -54,12 +54,7 @@ func stringCommands() []executor.Command {
 // GET key
 func get(c *executor.Call) resp.Reply { return c.Items[0].Reply() }
 
-func nativeGet(_, keys []string) *executor.Translation {
-	return &executor.Translation{
-		Ops:   executor.ReadOps(keys),
-		Reply: func(results []kv.OpResult) resp.Reply { return valueRead(results[0]) },
-	}
-}
+func getFromReads(results []kv.OpResult) resp.Reply { return valueRead(results[0]) }
 
 // MGET key [key ...]
 func mget(c *executor.Call) resp.Reply {
@@ -73,22 +68,18 @@ func mget(c *executor.Call) resp.Reply {
 	return values
 }
 
-func nativeMget(_, keys []string) *executor.Translation {
-	return &executor.Translation{
-		Ops: executor.ReadOps(keys),
-		Reply: func(results []kv.OpResult) resp.Reply {
-			values := make([]resp.Reply, len(results))
-			for i, result := range results {
-				switch value := valueRead(result).(type) {
-				case string:
-					values[i] = value
-				case resp.Failure, executor.NeedsPages:
-					return value
-				}
-			}
-			return values
-		},
+func mgetFromReads(results []kv.OpResult) resp.Reply {
+	values := make([]resp.Reply, len(results))
+	for i, result := range results {
+		value := valueRead(result)
+		switch value.(type) {
+		case string:
+			values[i] = value
+		case resp.Failure, executor.NeedsPages:
+			return value
+		}
 	}
+	return values
 }
 
 // STRLEN key

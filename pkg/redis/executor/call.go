@@ -24,12 +24,12 @@ type Call struct {
 
 	hasLargeArgument bool
 	isInvoked        bool // by a script
+	hasOpened        bool // it has called [Call.Open]
 
-	execution *Execution                       // nil outside a program
-	listAlone func(Listing) KeyPage            // replaces execution for [Call.List]
-	opened    map[*Item]*collection.Collection // saved only if the command returns
-	evictions []Eviction                       // applied only if the command returns
-	events    []itemEvent                      // likewise
+	execution *Execution            // nil outside a program
+	listAlone func(Listing) KeyPage // replaces execution for [Call.List]
+	evictions []Eviction            // applied only if the command returns
+	events    []itemEvent           // likewise
 	heldBytes int
 }
 
@@ -87,30 +87,58 @@ func (c *Call) ExistenceOnly() (only bool) {
 
 // Translate returns the native form of the call, or nil. It leaves a bad argument for [Command.Run] to report.
 func (c *Call) Translate() (t *Translation) {
-	if c.Command.Native != nil && !slices.Contains(c.keys, OverlongKey) {
+	switch {
+	case slices.Contains(c.keys, OverlongKey):
+	case c.Command.Native != nil:
 		catch(func() { t = c.Command.Native(c.Args, c.keys) })
+	case c.Command.FromReads != nil:
+		t = &Translation{Ops: AppendReads(nil, c.keys), Reply: c.Command.FromReads}
 	}
 	return t
+}
+
+// IsSimpleRead reports whether the call's reply is [Command.FromReads] of its keys.
+func (c *Call) IsSimpleRead() bool {
+	return c.Command.FromReads != nil && !slices.Contains(c.keys, OverlongKey)
+}
+
+// WithKeys returns the call for only some of its keys, which must keep their order. It needs [Command.WithKeys].
+func (c *Call) WithKeys(keys []string) Call {
+	names := make([]string, len(keys))
+	for i, key := range keys {
+		names[i] = c.database.NameOf(key)
+	}
+	return Call{Command: c.Command, Args: c.Command.WithKeys(c.Args, names), database: c.database, keys: keys}
 }
 
 // run executes a data command.
 func (c *Call) run() (r resp.Reply) {
 	rejection := catch(func() {
 		r = c.Command.Run(c)
-		for it, opened := range c.opened {
-			if opened.IsModified() {
-				it.storeCollection(opened)
-			}
-		}
-
+		c.closeCollections(true)
 		c.applyEvictions()
 		c.checkOverlongKeys()
 		c.logEvents()
 	})
 	if rejection != nil {
+		c.closeCollections(false)
 		return rejection
 	}
 	return r
+}
+
+// closeCollections ends the use of the collections from [Call.Open].
+func (c *Call) closeCollections(saves bool) {
+	if !c.hasOpened { // A nested read must leave those of its caller open.
+		return
+	}
+
+	for _, it := range c.Items {
+		if saves && it.opened != nil && it.opened.IsModified() {
+			it.storeCollection(it.opened)
+		}
+		it.opened = nil
+	}
 }
 
 // Now returns the program's time, by the primary's clock. It stands still while the program runs, and is a microsecond that
@@ -124,31 +152,28 @@ func (c *Call) IsInProgram() bool { return c.execution != nil }
 func (c *Call) Open(i int, t collection.Type) *collection.Collection {
 	it := c.Items[i]
 	Check(!it.Exists || it.Type() == t, resp.ReplyWrongType)
-	if opened := c.opened[it]; opened != nil {
-		return opened
+	if it.opened != nil {
+		return it.opened
 	}
 
 	current := it.Contents().Collection
 	if current == nil {
 		current = collection.New(t)
 	}
-	if c.opened == nil {
-		c.opened = map[*Item]*collection.Collection{}
-	}
 
-	c.opened[it] = c.open(it.Key, current)
-	return c.opened[it]
+	c.hasOpened = true
+	it.opened = c.open(it.Key, current)
+	return it.opened
 }
 
 func (c *Call) open(key string, root *collection.Collection) *collection.Collection {
 	c.Spend(openSteps)
-	source := &pageSource{x: c.execution, database: DatabaseOf(key), key: key}
-	return root.Open(source, c.execution.workspace.Geometry)
+	return root.Open(&pageSource{x: c.execution, database: DatabaseOf(key), key: key}, c.execution.workspace.Geometry)
 }
 
 // Recreate is like [Call.Open], but first deletes the key. Afterwards, only a [resp.Failure] may be raised.
 func (c *Call) Recreate(i int, t collection.Type) *collection.Collection {
-	delete(c.opened, c.Items[i])
+	c.Items[i].opened = nil
 	c.Items[i].Discard()
 	return c.Open(i, t)
 }

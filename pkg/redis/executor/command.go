@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/keyevent"
 	"understudy.example/pkg/redis/resp"
@@ -28,6 +29,11 @@ type Command struct {
 	ExistenceOnly func(args []string) bool
 	// Native, if set, translates the command to native operations. It returns nil if these arguments need Run.
 	Native func(args, keys []string) *Translation
+	// FromReads, if set, returns the reply from the results of [AppendReads], which a cache may have. Unless Native is set
+	// too, it is also the command's translation.
+	FromReads func(results []kv.OpResult) resp.Reply
+	// WithKeys, if set, returns the arguments of a pop from other keys. The original ones are valid.
+	WithKeys func(args, names []string) []string
 
 	// Event is the keyspace notification for each key that the command changes, unless it calls [Call.Notify].
 	Event keyevent.Event

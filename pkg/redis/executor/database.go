@@ -2,6 +2,7 @@ package executor
 
 import (
 	"math"
+	"slices"
 	"strings"
 
 	"understudy.example/pkg/kv"
@@ -68,8 +69,14 @@ func (d Database) CheckName(name string) error {
 	return nil
 }
 
-// KeysOf returns the keys that store the names, or a [resp.Failure] if one is reserved.
+// KeysOf returns the keys that store the names, or a [resp.Failure] if one is reserved. The result may be names
+// itself, so the caller must not modify it.
 func (d Database) KeysOf(names []string) ([]string, error) {
+	isSpecial := func(name string) bool { return name == "" || len(name) > d.maxName() || d.Hides(name) }
+	if d == 0 && !slices.ContainsFunc(names, isSpecial) {
+		return slices.Clip(names), nil
+	}
+
 	prefix := d.KeyPrefix()
 	keys := make([]string, len(names))
 	for i, name := range names {

@@ -3,6 +3,7 @@ package executor
 import (
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -63,6 +64,10 @@ type Execution struct {
 	call      *Call // the running data command
 	err       error
 	declared  map[string]bool // see [Execution.noteUndeclared]
+
+	// For [Execution.runCopy].
+	current Call
+	items   [2]*Item
 }
 
 // Err returns an error once the program has met a [resp.Failure], or its source has aborted it.
@@ -101,17 +106,18 @@ func (x *Execution) runCalls() resp.Reply {
 	}
 
 	replies := make([]resp.Reply, len(p.Calls))
-	for i, c := range p.Calls {
-		switch {
+	for i := range p.Calls {
+		switch c := &p.Calls[i]; {
 		case x.err != nil:
 			return nil
 		case c.reply != nil:
 			replies[i] = c.reply
 		case c.Command.IsScript:
-			c.execution = x
-			replies[i] = c.Command.Run(&c)
+			script := *c
+			script.execution = x
+			replies[i] = c.Command.Run(&script)
 		default:
-			replies[i] = x.runCommand(&c)
+			replies[i] = x.runCopy(c)
 			x.Charge(resp.ReplyBytes(replies[i]))
 		}
 		if x.OnReturn != nil {
@@ -126,6 +132,14 @@ func (x *Execution) runCalls() resp.Reply {
 	return replies[0]
 }
 
+// runCopy is like [Execution.runCommand] for a copy of call, which reuses the memory of the previous one. It must not be
+// nested.
+func (x *Execution) runCopy(call *Call) resp.Reply {
+	x.current = *call
+	x.current.Items = x.items[:0]
+	return x.runCommand(&x.current)
+}
+
 // runCommand executes a data command, and first reads any keys that the workspace lacks.
 func (x *Execution) runCommand(c *Call) resp.Reply {
 	if release := x.Source.Load(c); release != nil {
@@ -137,7 +151,7 @@ func (x *Execution) runCommand(c *Call) resp.Reply {
 
 	x.call = c
 	c.execution = x
-	c.Items = make([]*Item, len(c.keys))
+	c.Items = slices.Grow(c.Items[:0], len(c.keys))[:len(c.keys)]
 	for i, key := range c.keys {
 		c.Items[i] = x.item(key)
 		if !c.Command.OnlyDeletes {
@@ -154,7 +168,7 @@ func (x *Execution) runCommand(c *Call) resp.Reply {
 	x.Written -= newBytes(c.Items)
 	r := c.run()
 	x.Written += newBytes(c.Items)
-	x.call = nil // It would keep its open collections alive.
+	x.call = nil
 
 	x.Spend(c.baseSteps(r) + max(0, x.Written-writtenBefore)/copiedBytesPerStep)
 	if f, ok := r.(resp.Failure); ok {

@@ -29,7 +29,8 @@ type Item struct {
 	uses      int  // number of accesses by the round's programs
 	isBlind   bool // its first use has replaced it, so nothing depends on the stored key
 
-	user *Execution // the latest to access the item
+	user   *Execution             // the latest to access the item
+	opened *collection.Collection // by the running command, and saved only if that returns
 }
 
 // NewItem returns the item of a key that no program has used yet.

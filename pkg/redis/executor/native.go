@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"slices"
 	"time"
 
 	"understudy.example/pkg/kv"
@@ -25,11 +26,11 @@ func OpsFor(kind kv.OpKind, keys []string) []kv.Op {
 	return ops
 }
 
-// ReadOps returns a read of each key. The results include the deadlines, without which they could not be cached.
-func ReadOps(keys []string) []kv.Op {
-	ops := make([]kv.Op, len(keys))
-	for i, key := range keys {
-		ops[i] = kv.Op{Kind: kv.OpRange, Key: key, Precise: true}
+// AppendReads appends a read of each key. The results include the deadlines, without which they could not be cached.
+func AppendReads(ops []kv.Op, keys []string) []kv.Op {
+	ops = slices.Grow(ops, len(keys))
+	for _, key := range keys {
+		ops = append(ops, kv.Op{Kind: kv.OpRange, Key: key, Precise: true})
 	}
 	return ops
 }

@@ -72,15 +72,20 @@ func (c *PageCache) Add(id PageID, value string) *collection.Page {
 	return p
 }
 
-// Apply records a change that has committed.
-func (c *PageCache) Apply(owner uint64, change *collection.Change) {
-	scope := change.Scope
+// Drop removes the pages that a committed change has deleted.
+func (c *PageCache) Drop(owner uint64, change *collection.Change) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, name := range change.Dropped {
-		c.pages.Remove(PageID{owner, scope.Folder, scope.ID, name})
+		c.pages.Remove(PageID{owner, change.Scope.Folder, change.Scope.ID, name})
 	}
-	c.mu.Unlock()
+}
 
+// Apply is like [PageCache.Drop], but also adds the new pages.
+func (c *PageCache) Apply(owner uint64, change *collection.Change) {
+	c.Drop(owner, change)
+
+	scope := change.Scope
 	for i, value := range change.Pages {
 		c.Add(PageID{owner, scope.Folder, scope.ID, change.Name(i)}, value)
 	}

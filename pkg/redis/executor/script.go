@@ -20,7 +20,7 @@ func (c *Call) Invoke(cmd *Command, args []string, db Database) resp.Reply {
 	}
 	inner.isInvoked = true
 	c.Trace(db, args)
-	return c.execution.runCommand(&inner)
+	return c.execution.runCopy(&inner)
 }
 
 // IsInScript reports whether a script has made the call with [Call.Invoke].

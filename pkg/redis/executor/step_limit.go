@@ -71,7 +71,7 @@ func (c *Call) baseSteps(r resp.Reply) int64 {
 	switch _, isRejected := r.(resp.ErrorReply); {
 	case isRejected:
 		steps += rejectionSteps + bytes
-	case len(c.opened) > 0:
+	case c.hasOpened:
 		steps += bytes
 	default:
 		steps += bytes / movedBytesPerStep
