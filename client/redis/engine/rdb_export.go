@@ -57,6 +57,7 @@ type export struct {
 	renewedAt time.Time
 
 	database executor.Database
+	name     string // of the key that is being written
 	pages    *executor.PageCache
 	upcoming []collection.Ref // the pages that are probably needed next
 }
@@ -98,7 +99,10 @@ func (c *Conn) Export(ctx context.Context, target ExportTarget) (err error) {
 	}))
 	x.renew()
 
-	file := rdb.NewWriter(func(chunk []byte) { x.check(x.Write(chunk)) })
+	file := rdb.NewWriter(func(chunk []byte) {
+		x.check(x.Write(chunk))
+		x.renew() // Sending one large value can take longer than a node waits.
+	})
 	x.writeRange(file, "", redisformat.ReservedPrefix)
 	x.writeRange(file, kv.PrefixEnd(redisformat.ReservedPrefix), kv.NoEnd)
 	for x.database = 1; x.database < redisformat.NumDatabases; x.database++ {
@@ -118,8 +122,8 @@ func (x *export) renew() {
 	page := x.read("", kv.NoEnd)
 	if x.state.At == 0 {
 		x.state.Consistency, x.state.At, x.state.MinRevision = kv.Session, page.Revision, page.Revision
+		x.state.Node = page.Node
 	}
-	x.state.Node = page.Node
 }
 
 // read returns the first page of a range of the state, or a single key if end is empty.
@@ -132,6 +136,11 @@ func (x *export) read(key, end string) (page *kv.RangeResult) {
 	}))
 
 	page.Close() // The entries stay valid, and a stalled client must not hold the memory for other responses.
+
+	// Another node has only the history, in which a key has its latest TTL, and so may seem to have expired.
+	if x.state.Node != "" && page.Node != x.state.Node {
+		x.check(errExportOutdated)
+	}
 	return page
 }
 
@@ -177,9 +186,14 @@ func (x *export) writeKey(file *rdb.Writer, e *kv.Entry, v collection.Value, now
 	if v.Collection != nil {
 		v.Collection = v.Collection.Open(x, x.engine.options.Geometry)
 	}
-	name := x.database.NameOf(e.Key)
-	if err := file.Add(int(x.database), name, expiresAt, v); err != nil {
-		x.check(fmt.Errorf("key %s in database %d: %w", kv.Quote(name), x.database, err))
+	x.name = x.database.NameOf(e.Key)
+	x.checkKey(file.Add(int(x.database), x.name, expiresAt, v))
+}
+
+// checkKey is like [export.check] for a fault of the key that is being written.
+func (x *export) checkKey(err error) {
+	if err != nil {
+		x.check(fmt.Errorf("key %s in database %d: %w", kv.Quote(x.name), x.database, err))
 	}
 }
 
@@ -204,7 +218,7 @@ func (x *export) Fetch(refs []collection.Ref) *collection.Page {
 	}
 	page := x.Cached(refs[0])
 	if page == nil {
-		x.check(fmt.Errorf("%w: the page %s is missing or malformed", collection.ErrCorrupt, x.idOf(refs[0]).Key()))
+		x.checkKey(fmt.Errorf("%w: the page %s is missing or malformed", collection.ErrCorrupt, x.idOf(refs[0]).Key()))
 	}
 
 	// Inner nodes are left to the tree, whose request for them is what reveals their children here.
@@ -268,7 +282,7 @@ func (x *export) addPage(ref collection.Ref, entries []*kv.Entry) {
 // BeginOverflow implements [collection.Source].
 func (x *export) BeginOverflow(bytes int) {
 	if bytes > x.engine.maxProgramBytes() {
-		x.check(executor.ErrProgramTooLarge)
+		x.checkKey(fmt.Errorf("a value of %d bytes exceeds an eighth of the proxy's --memory: raise that", bytes))
 	}
 }
 

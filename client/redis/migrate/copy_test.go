@@ -82,10 +82,10 @@ func TestCopy_DeductsTransferFromTTL(t *testing.T) {
 // A snapshot that began before the clients stopped leaves their last writes in the counter.
 func TestFindLateWrites_IgnoresCounterAfterSnapshot(t *testing.T) {
 	const changes, savedAt = "rdb_changes_since_last_save", "rdb_last_save_time"
-	source, _ := scriptedProxy(map[string]any{"INFO all": "role:master"})
+	source, _ := scriptedProxy(map[string]any{"INFO all": "role:master", "SCAN 0 COUNT 500": []any{"0", []any{}}})
 	source.info = map[string]string{changes: "100", savedAt: "1"}
 
-	c := copier{source: source}
+	c := copier{source: source, live: source}
 	require.NoError(t, c.findLateWrites(t.Context(), map[string]string{changes: "30", savedAt: "2"}))
 	require.Empty(t, c.result.Skipped)
 }

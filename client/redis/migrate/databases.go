@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strconv"
 	"strings"
 
@@ -21,6 +20,9 @@ func (s *server) selectedDatabase() int { return s.selected }
 func (s *server) selectDatabase(ctx context.Context, number int) error {
 	if number == s.selected {
 		return nil
+	}
+	if s.ignoresSelect {
+		return fmt.Errorf("SELECT on %s: %w", s, redigo.Error("ERR the server has only one database"))
 	}
 	if _, err := s.do(ctx, "SELECT", number); err != nil {
 		return err
@@ -46,9 +48,6 @@ func (s *server) databases(ctx context.Context) (map[int]int64, error) {
 		}
 		if len(s.info) == 0 {
 			limit = maxProbedDatabases
-		}
-		if _, err := s.do(ctx, "SELECT", math.MaxInt32); err == nil { // It ignores SELECT, so all numbers are one database.
-			limit = 1
 		}
 	}
 
@@ -94,7 +93,7 @@ func (s *server) countKeys(ctx context.Context, database int, sizes map[int]int6
 		sizes[database] = size
 		return nil
 	}
-	if err != nil && !isRejection(err) {
+	if s.isUnderstudy() || (err != nil && !isRejection(err)) {
 		return err
 	}
 

@@ -32,7 +32,11 @@ func Export(ctx context.Context, from Endpoint, to File, replace bool, o Options
 	}
 	defer dir.Close()
 	errExists := problem.Errorf(problem.Forbidden, "%s exists: pass --replace to overwrite it", to)
-	if _, err := dir.Lstat(base); err == nil && !replace {
+	switch existing, err := dir.Lstat(base); {
+	case err != nil: // Creating the file reports any other error than that it is new.
+	case existing.IsDir():
+		return result, fmt.Errorf("%s is a directory", to)
+	case !replace:
 		return result, errExists
 	}
 

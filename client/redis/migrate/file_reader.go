@@ -87,13 +87,6 @@ func (r *fileReader) readValue(k *key, stored rdb.Key, v rdb.Visitor) (rdb.Summa
 }
 
 func (r *fileReader) addElement(k *key, from rdb.Element) error {
-	if len(k.page) > 0 && (len(k.page) == maxPageLength || r.bytes >= pageBytes) {
-		r.endPage(k)
-		if err := r.flushFor(k); err != nil {
-			return err
-		}
-	}
-
 	e := element(from.Parts)
 	k.length++
 	switch k.typeName {
@@ -108,7 +101,12 @@ func (r *fileReader) addElement(k *key, from rdb.Element) error {
 
 	k.page = append(k.page, e)
 	r.bytes += e.size() + len(e)*replyOverhead
-	return nil
+	if k.typeName == typeString || (len(k.page) < maxPageLength && r.bytes < pageBytes) {
+		return nil
+	}
+
+	r.endPage(k)
+	return r.flushFor(k)
 }
 
 func (r *fileReader) endPage(k *key) {

@@ -54,7 +54,9 @@ func TestCheck_ReportsOnlyAboveLimit(t *testing.T) {
 	}{
 		{Connections, 4096 + 1, gauge("connected_clients")},
 		{BlockedKeys, 4096, gauge("total_blocking_keys")},
-		{Functions, 0, gauge("number_of_functions")},
+		{Functions, 0, func(r *Report, n int64) {
+			r.Warnings.addLibraries(&server{info: map[string]string{"number_of_libraries": fmt.Sprint(n)}})
+		}},
 		{UnsupportedCommand, 0, gauge("tracking_total_prefixes")},
 		{Tracking, 0, gauge("tracking_clients")},
 		{LongName, 2048, channel("PUBSUB CHANNELS")},

@@ -35,6 +35,6 @@ func TestCopy_FailsIfReplicaLosesItsLink(t *testing.T) {
 	source.isReplica = true
 	target, _ := scriptedProxy(nil)
 
-	c := copier{source: source, target: target}
+	c := copier{source: source, live: source, target: target}
 	require.ErrorContains(t, c.compareCounters(t.Context()), "is down")
 }

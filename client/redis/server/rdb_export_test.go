@@ -133,6 +133,27 @@ func TestExport_FailsVisiblyOnceItsStateIsGone(t *testing.T) {
 	})
 }
 
+func TestExport_FailsAfterChangeOfPrimary(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		fillForExport(f.Connect())
+		reader, _ := beginExport(f)
+		f.Map.TakeOver("app2")
+
+		file := receiveFile(reader, func() {})
+		require.Contains(t, string(file[len(file)-300:]), server.ExportFailure+"the cluster no longer has the state")
+	})
+}
+
+func TestExport_NamesKeyThatExceedsMemory(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		f.Configure(func(o *redistest.Options) { o.Engine.Memory *= 2 })
+		f.Connect().RunWith(redistest.Blob(20*redistest.MiB), "SET large @ => OK")
+		f.AddProxy(0).Connect().Run(`
+			REPLCONF capa eof rdb-only 1 => OK
+			SYNC => -UNAVAILABLE key "large" in database 0: a value of 20971528 bytes exceeds...`)
+	})
+}
+
 func TestExport_BoundsStalledReaders(t *testing.T) {
 	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
 		c := f.Connect()

@@ -133,7 +133,9 @@ func TestMigrate_DoesNotTrustCounts(t *testing.T) {
 		})
 
 		require.Contains(t, runRedis(t, 0, "check", url), "keys: "+want+",")
+		target.run("SELECT 3\nSET a stale")
 		require.Contains(t, runRedis(t, 0, "copy", "--flush", url, target.url()), "verified: "+want+"\n")
+		require.Equal(t, "0", target.run("DBSIZE", "-n", "3"))
 		require.Contains(t, runRedis(t, 4, "copy", target.url(), url), "not empty")
 	}
 }

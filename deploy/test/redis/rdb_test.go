@@ -265,6 +265,8 @@ func TestRDB_ImportReportsWhatItOmits(t *testing.T) {
 		require.Equal(t, "jobs\nsmall\nwide", proxy.run("KEYS *"))
 		require.Equal(t, hasTTLs, proxy.run("HLEN small\nHLEN wide") == "2\n2")
 		require.Equal(t, strings.Fields(source.run("XPENDING jobs g"))[:3], strings.Fields(proxy.run("XPENDING jobs g"))[:3])
+
+		require.Equal(t, skipped, counts(copyResult(t, 1, "--flush", source.url(), proxy.url()).Skipped))
 	})
 }
 

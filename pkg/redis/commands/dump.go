@@ -157,7 +157,8 @@ func (b *valueBuilder) addElement(e rdb.Element) error {
 		if size += len(part); size > b.call.MaxValue()+collection.MaxElement {
 			executor.Raise(executor.ErrProgramTooLarge)
 		}
-		b.call.Spend(resp.ElementBytes + int64(len(part)))
+		b.call.Reserve(resp.ElementBytes) // as for an argument of the command that would add it
+		b.call.Spend(int64(len(part)))
 		parts[i] = string(part)
 	}
 

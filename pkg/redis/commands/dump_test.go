@@ -124,6 +124,12 @@ func TestRestore_ChargesCompressedOutput(t *testing.T) {
 	})
 }
 
+func TestRestore_ChargesEachElement(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		f.Connect().RunWith(payloadOf("\x01\x80\x00\x10\x00\x00"+strings.Repeat("\x00", 1<<20)), "RESTORE a 0 @ => -LIMIT...")
+	})
+}
+
 func TestRestore_KeepsLargeValuesAndFreesOldPages(t *testing.T) {
 	redistest.Run(t, func(f *redistest.Fixture) {
 		c := f.Connect()

@@ -203,6 +203,7 @@ func (g *groupReader) readPending() {
 	for range count {
 		d := collection.Delivery{ID: g.rawID(), Time: max(0, g.signed(8)), Count: int64(min(g.length(), math.MaxInt64))}
 		if g.isWanted() {
+			expect(d.ID != collection.StreamID{}, "invalid ID of a pending entry")
 			g.group.Pending = append(g.group.Pending, d)
 		}
 	}

@@ -42,7 +42,8 @@ func (o *redisOperand) register(f *pflag.FlagSet, flag, variable string) {
 
 func (o *redisOperand) parse(operand string) error {
 	// A mistyped URL must not become a path, because errors would then quote its password.
-	isPath := !strings.ContainsAny(operand, ":@") && operand != ""
+	hasDirectory := strings.HasPrefix(operand, "./") || (strings.HasPrefix(operand, "/") && !strings.HasPrefix(operand, "//"))
+	isPath := hasDirectory || (operand != "" && !strings.ContainsAny(operand, ":@"))
 	switch {
 	case strings.HasSuffix(operand, ".env") && !strings.Contains(operand, ":"):
 		o.envFile = operand
