@@ -16,6 +16,7 @@ type Program struct {
 	offer offerState
 	mapID kv.MapID // of the execution that has given it its reply
 
+	whole  *executor.Call   // of a huge pop, while Calls has only some of its keys
 	single [1]executor.Call // backs Calls, unless it is a transaction
 }
 

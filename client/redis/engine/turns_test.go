@@ -122,6 +122,23 @@ func TestBlocking_TriesOnlyFilledKeysOfHugePop(t *testing.T) {
 	}
 }
 
+func TestBlocking_HugePopKeepsOrderOfKeys(t *testing.T) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+		c := f.Connect()
+		pop := func(timeout string) string {
+			return c.Call(slices.Concat([]string{"BLPOP"}, manyQueues(), []string{timeout})...)
+		}
+		c.Do("RPUSH queue:customer:3400 last", "RPUSH queue:customer:20 first", "SET queue:customer:3499 text")
+
+		require.Equal(t, "-ERR timeout is negative", pop("-1"))
+		require.Equal(t, `["queue:customer:20" "first"]`, pop("1"))
+		require.Equal(t, `["queue:customer:3400" "last"]`, pop("1"))
+		require.Contains(t, pop("1"), "-WRONGTYPE")
+		c.Do("DEL queue:customer:3499")
+		require.Equal(t, "nil", pop("1"))
+	})
+}
+
 func TestBlocking_KeepsWatchesAcrossTimeouts(t *testing.T) {
 	redistest.RunOn(t, redistest.InPrimary, func(f *redistest.Fixture) {
 		c := f.Connect()

@@ -85,7 +85,7 @@ func TestFindLateWrites_IgnoresCounterAfterSnapshot(t *testing.T) {
 	source, _ := scriptedProxy(map[string]any{"INFO all": "role:master", "SCAN 0 COUNT 500": []any{"0", []any{}}})
 	source.info = map[string]string{changes: "100", savedAt: "1"}
 
-	c := copier{source: source, live: source}
+	c := copier{source: source, live: source, target: source}
 	require.NoError(t, c.findLateWrites(t.Context(), map[string]string{changes: "30", savedAt: "2"}))
 	require.Empty(t, c.result.Skipped)
 }
