@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/client/redis/rounds/retry"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/kv/redisformat"
 	"understudy.example/pkg/problem"
@@ -39,6 +40,7 @@ func (x *execution) LoadPages(folder redisformat.Folder, refs []collection.Ref) 
 		r.pageQueue.add(reads)
 		x.Abort(errPagesMissing)
 	} else {
+		r.pageQueue.hasMissed = true
 		x.readLate(func() error { return r.snapshot.readPages(reads) })
 	}
 
@@ -111,10 +113,48 @@ func (s *snapshot) readPastPages(reads []*pageRead) error {
 	return err
 }
 
+// prefetchPages reads the pages of the first plain reads together, and returns how many it has tried. A pipeline of lookups in
+// a large collection would otherwise take a round trip for each. It finds the pages by running the programs, once for each
+// level of their trees, and discards the results.
+func (r *round) prefetchPages(programs []*Program) (tried int) {
+	const maxLevels, maxSteps = 4, 2_000_000
+
+	q := &r.pageQueue
+	q.hasMissed = false
+	if q.isOpen || len(programs) == 1 || r.lane != retry.OrdinaryLane {
+		return 0
+	}
+
+	programs = programs[:min(len(programs), maxSharedPages)]
+	for range maxLevels {
+		first := len(r.Undo)
+		var steps int64
+		for tried = 0; tried < len(programs) && steps < maxSteps && len(q.reads) < maxSharedPages; tried++ {
+			if p := programs[tried]; !p.hasFailed && !p.IsTransaction && !p.MayReadUndeclared() && len(p.Calls[0].Keys()) > 0 {
+				q.isOpen = true
+				x := r.newExecution(&Program{Calls: p.Calls})
+				x.Limits.Steps = maxSteps
+				x.Run()
+				steps += x.Steps
+			}
+		}
+
+		q.isOpen = false
+		r.Undo.RollBack(first)
+		if len(q.reads) == 0 {
+			break
+		}
+		q.flush(&r.snapshot)
+		programs = programs[:tried]
+	}
+	return tried
+}
+
 // pageQueue collects the pages that a round's batches lack, so that they share one read.
 type pageQueue struct {
-	isOpen bool // the running batch adds its missing pages, instead of reading them
-	reads  []pageRead
+	isOpen    bool // the running batch adds its missing pages, instead of reading them
+	reads     []pageRead
+	hasMissed bool // a program has read its own pages since the last call of [round.prefetchPages]
 }
 
 // admit opens the queue to the next batch if that may wait, and the queue is not full. Otherwise it closes it.

@@ -351,3 +351,17 @@ func TestPages_SurviveRepeatedRandomNumbers(t *testing.T) {
 		})
 	})
 }
+
+func TestPipeline_ReadsItsPagesTogether(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		f.AddProxy(0).Connect().Fill("HSET", "hash", 30_000)
+
+		var commands, want []string
+		for i := range 500 {
+			commands = append(commands, fmt.Sprint("HGET hash ", i*59))
+			want = append(want, `"`+redistest.Numbered(i*59)+`"`)
+		}
+		require.Equal(t, strings.Join(want, "; "), f.Connect().Do(commands...))
+		require.Less(t, f.Reads.Load(), int64(20))
+	})
+}

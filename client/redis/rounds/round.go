@@ -210,7 +210,12 @@ func (r *round) executeBatch(b *batch) error {
 	repliesBefore := r.usage.replyBytes
 	b.index = len(r.executed)
 	b.resetReserveUse()
+	prefetched := 1 // The first program shows whether pages are missing.
 	for b.executed = 0; b.executed == 0 || (b.executed < b.chosen && !r.isFull()); b.executed++ {
+		if r.onlyReads && r.pageQueue.hasMissed && b.executed >= prefetched {
+			prefetched = b.executed + r.prefetchPages(b.programs[b.executed:b.chosen])
+		}
+
 		err := r.executeProgram(b, b.programs[b.executed])
 		mustMove := errors.Is(err, errTooManyKeys) || errors.Is(err, errLargeValue)
 		if mustMove && b.executed > 0 { // The earlier programs commit without it.
