@@ -120,8 +120,9 @@ func (c *Call) run() (r resp.Reply) {
 		c.checkOverlongKeys()
 		c.logEvents()
 	})
+	c.closeCollections(false) // after any error, including that of the execution
+
 	if rejection != nil {
-		c.closeCollections(false)
 		return rejection
 	}
 	return r
