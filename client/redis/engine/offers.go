@@ -222,8 +222,8 @@ func (c *Conn) newFlight(id kv.MapID, programs []*Program, expectsSuccessor bool
 	return f, &kv.Txn{Map: id, IsFirstAttempt: true, Then: []kv.Op{{Kind: kv.OpCall, Value: o.Encode()}}}
 }
 
-// needsPrimary reports whether programs are worth an offer. Reads go through the journal only while they must follow a write,
-// or one write would send all later ones there.
+// needsPrimary reports whether programs are worth an offer. Reads go through the journal only while they must follow a
+// write, or one write would send all later ones there.
 func (c *Conn) needsPrimary(programs []*Program) bool {
 	return slices.ContainsFunc(programs, func(p *Program) bool { return p.MayWrite() || p.readsClock() }) ||
 		slices.ContainsFunc(c.sequence.flights, func(earlier *flight) bool { return earlier.mayWrite })

@@ -19,9 +19,9 @@ import (
 
 // An export is the map at one revision, as an RDB file, while clients keep writing.
 //
-// A small node's history is too short for that. Like a backup, the export therefore reads its keys from the state that a node
-// keeps for a paginated read. The pages of collections never change, so it reads those from the current state, which allows
-// many in one request, and needs the old state only for those that have been deleted since.
+// A small node's history is too short for that. Like a backup, the export therefore reads its keys from the state that a
+// node keeps for a paginated read. The pages of collections never change, so it reads those from the current state, which
+// allows many in one request, and needs the old state only for those that have been deleted since.
 
 const (
 	// maxExports limits the concurrent exports of one proxy, because each can hold a value of the largest size.
@@ -268,8 +268,8 @@ func (x *export) readPages(refs []collection.Ref) {
 	}
 	x.check(err)
 
-	for i := len(refs) - 1; i >= 0; i-- { // The cache evicts the last ones first.
-		x.addPage(refs[i], res.Op(i).Entries)
+	for i, ref := range slices.Backward(refs) { // The cache evicts the last ones first.
+		x.addPage(ref, res.Op(i).Entries)
 	}
 }
 

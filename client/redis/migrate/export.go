@@ -6,50 +6,26 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"strconv"
 	"strings"
 	"time"
 
-	"understudy.example/client/internal/safepath"
 	redisserver "understudy.example/client/redis/server"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/rdb"
 )
 
-// Export saves one instant of all of a server's databases in a private RDB file, which appears only once it has been read
-// back. Unless replace is true, the file must be new.
-func Export(ctx context.Context, from Endpoint, to File, replace bool, o Options) (CopyResult, error) {
+// Export saves one instant of all of a server's databases in an empty file, and reads that back.
+func Export(ctx context.Context, from Endpoint, to File, o Options) (CopyResult, error) {
 	result := CopyResult{Skipped: Findings{}, Warnings: Findings{}}
 	if from.hasDatabase {
 		return result, errors.New("an RDB file gets all databases: remove the /N from the source's URL")
 	}
 
-	dir, base, err := safepath.OpenParent(string(to))
-	if err != nil {
+	if err := download(ctx, from, to, o); err != nil {
 		return result, err
 	}
-	defer dir.Close()
-	errExists := problem.Errorf(problem.Forbidden, "%s exists: pass --replace to overwrite it", to)
-	switch existing, err := dir.Lstat(base); {
-	case err != nil: // Creating the file reports any other error than that it is new.
-	case existing.IsDir():
-		return result, fmt.Errorf("%s is a directory", to)
-	case !replace:
-		return result, errExists
-	}
-
-	pending, err := safepath.NewPendingFile(dir, base)
-	if err != nil {
-		return result, fmt.Errorf("create %s: %w", to, err)
-	}
-	defer func() { _ = pending.Cleanup() }() // It does something only after another error.
-
-	if err := download(ctx, from, pending, o); err != nil {
-		return result, err
-	}
-	f, err := checkFile(ctx, pending.File, o.Progress)
+	f, err := checkFile(ctx, to.File, o.Progress)
 	if err != nil {
 		return result, fmt.Errorf("the file from %s: %w", from, err)
 	}
@@ -57,18 +33,11 @@ func Export(ctx context.Context, from Endpoint, to File, replace bool, o Options
 		result.Keys += s.keys
 	}
 	result.Expired = f.expired
-
-	if replace {
-		return result, pending.Replace()
-	}
-	if err = pending.Create(); errors.Is(err, fs.ErrExist) {
-		err = errExists
-	}
-	return result, err
+	return result, nil
 }
 
 // download requests a file as redis-cli --rdb does.
-func download(ctx context.Context, from Endpoint, to *safepath.PendingFile, o Options) error {
+func download(ctx context.Context, from Endpoint, to File, o Options) error {
 	s, err := open(ctx, from, o.Timeout)
 	if err != nil {
 		return fmt.Errorf("source: %w", err)

@@ -10,24 +10,21 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"syscall"
 	"time"
 
-	"understudy.example/client/internal/safepath"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/redis/collection"
 	"understudy.example/pkg/redis/rdb"
 )
 
-// File is the path of an RDB file.
-type File string
+// File is an open RDB file, which the caller must close.
+type File struct{ *os.File }
 
 // maxIndexedKeys limits the names that [file.findMissing] holds at a time, in 8 bytes each.
 const maxIndexedKeys = 4 << 20
 
-// file is an open RDB file. It remembers only the keys of one batch, so each pass reads it again.
+// file is an RDB file that has been checked. It remembers only the keys of one batch, so each pass reads it again.
 type file struct {
-	stored   *os.File
 	contents *rdb.File
 	sections map[int]section // by database
 	openedAt int64           // in Unix milliseconds
@@ -43,16 +40,10 @@ type section struct {
 	keys        int64
 }
 
-func (path File) open(ctx context.Context, o Options) (source, error) {
-	stored, err := safepath.OpenFile(string(path), os.O_RDONLY|syscall.O_NONBLOCK, 0) // A named pipe must not block it.
+func (stored File) open(ctx context.Context, o Options) (source, error) {
+	f, err := checkFile(ctx, stored.File, o.Progress)
 	if err != nil {
-		return nil, err
-	}
-
-	f, err := checkFile(ctx, stored, o.Progress)
-	if err != nil {
-		_ = stored.Close()
-		return nil, fmt.Errorf("%s: %w", path, err)
+		return nil, fmt.Errorf("%s: %w", stored.Name(), err)
 	}
 	return f, nil
 }
@@ -67,7 +58,7 @@ func checkFile(ctx context.Context, stored *os.File, progress func(string)) (*fi
 		return nil, errors.New("not a regular file: an RDB file is read several times, so it cannot be a pipe or a directory")
 	}
 
-	f := &file{stored: stored, sections: map[int]section{}, openedAt: time.Now().UnixMilli()}
+	f := &file{sections: map[int]section{}, openedAt: time.Now().UnixMilli()}
 	options := rdb.Options{MaxBytes: maxValueBytes + collection.MaxElement, Now: f.openedAt}
 	input := &watchedInput{ctx: ctx, input: stored, onRead: func(offset int64) {
 		progress(fmt.Sprintf("reading the file: %s of %s", protocol.FormatSize(offset), protocol.FormatSize(info.Size())))
@@ -152,7 +143,7 @@ func (f *file) onlyDatabase() (int, error) {
 	}
 }
 
-func (f *file) close()                { _ = f.stored.Close() }
+func (*file) close()                  {}
 func (f *file) libraries() int        { return f.contents.Libraries }
 func (f *file) selectedDatabase() int { return f.selected }
 

@@ -113,9 +113,9 @@ func (s *snapshot) readPastPages(reads []*pageRead) error {
 	return err
 }
 
-// prefetchPages reads the pages of the first plain reads together, and returns how many it has tried. A pipeline of lookups in
-// a large collection would otherwise take a round trip for each. It finds the pages by running the programs, once for each
-// level of their trees, and discards the results.
+// prefetchPages reads the pages of the first plain reads together, and returns how many it has tried. A pipeline of lookups
+// in a large collection would otherwise take a round trip for each. It finds the pages by running the programs, once for
+// each level of their trees, and discards the results.
 func (r *round) prefetchPages(programs []*Program) (tried int) {
 	const maxLevels, maxSteps = 4, 2_000_000
 

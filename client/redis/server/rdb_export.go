@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/redis/resp"
 )
 
-// This file serves redis-cli --rdb, which poses as a replica that wants only the snapshot. A real replica is rejected, because
-// it would never receive a change.
+// This file serves redis-cli --rdb, which poses as a replica that wants only the snapshot. A real replica is rejected,
+// because it would never receive a change.
 
 // ExportFailure precedes the cause of an export's failure, which is the last that the connection sends. The protocol has no
 // place for it, so redis-cli leaves it at the end of the incomplete file.

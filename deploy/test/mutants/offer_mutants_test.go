@@ -48,7 +48,7 @@ func TestJointPopMutants(t *testing.T) {
 		mutant.One("no waiter overtakes one for another key", jointPops, "!next.followsOnly(joined)", "false"),
 		mutant.One("an outage withdraws the offer", jointPops, "routing.WithWantedFunc(ctx, client.IsWanted)", "ctx"),
 		mutant.One("a failed watch replaces no element", redisEngine+"/blocking.go",
-			"err != nil && w.program.IsBlocked()", "err != nil"))
+			"if !w.program.IsBlocked() {", "if err == nil && !w.program.IsBlocked() {"))
 }
 
 func TestSharedDraftMutants(t *testing.T) {

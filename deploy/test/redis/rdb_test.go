@@ -352,12 +352,14 @@ func TestRDB_ImportBoundsMemory(t *testing.T) {
 	source.eval(`
 		local text = string.rep('x', 1000)
 		for i = 1, 60000 do redis.call('RPUSH', 'list', text) redis.call('SET', i, text) end`)
-	file := source.save()
+	file, err := os.Open(source.save())
+	require.NoError(t, err)
+	defer file.Close()
 	to, err := migrate.ParseURL(target.url())
 	require.NoError(t, err)
 
 	limit, calls := liveHeap()+16<<20, 0
-	result, err := migrate.Copy(t.Context(), migrate.File(file), to, migrate.RequireEmpty, migrate.Options{
+	result, err := migrate.Copy(t.Context(), migrate.File{File: file}, to, migrate.RequireEmpty, migrate.Options{
 		Timeout: patience,
 		Progress: func(string) {
 			if calls++; calls%10 == 0 {

@@ -20,7 +20,8 @@ const (
 )
 
 func isStream(code byte) bool {
-	return slices.Contains([]byte{codeStream, codeStreamCounters, codeStreamActiveTimes, codeStreamProducers, codeStreamNACKs}, code)
+	codes := []byte{codeStream, codeStreamCounters, codeStreamActiveTimes, codeStreamProducers, codeStreamNACKs}
+	return slices.Contains(codes, code)
 }
 
 func (d *decoder) id() collection.StreamID {

@@ -38,10 +38,11 @@ the workload fits, with 1 if not, and with 3 or 4 if it cannot read Redis.
 }
 
 func (c *checkCommand) Run(ctx context.Context, s framework.Session) error {
-	from, err := c.server.source(ctx, s)
+	from, release, err := c.server.source(ctx, s)
 	if err != nil {
 		return err
 	}
+	defer release()
 
 	report, err := withProgress(s, func(o migrate.Options) (migrate.Report, error) { return migrate.Check(ctx, from, o) })
 	if err != nil {

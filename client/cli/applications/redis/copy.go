@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"strings"
 
 	"github.com/spf13/pflag"
 
 	"understudy.example/client/cli/framework"
+	"understudy.example/client/internal/safepath"
 	"understudy.example/client/redis/migrate"
+	"understudy.example/pkg/problem"
 )
 
 // copyCommand implements redis copy.
@@ -59,7 +62,7 @@ func (c *copyCommand) check(line framework.CommandLine) error {
 	switch {
 	case c.flush && c.merge:
 		return errors.New("--flush conflicts with --merge: remove one")
-	case c.to.file != "" && !strings.HasSuffix(string(c.to.file), ".rdb"):
+	case c.to.file != "" && !strings.HasSuffix(c.to.file, ".rdb"):
 		return errors.New("the target must be a Redis URL, or a path that ends in .env or .rdb")
 	case c.to.file != "" && c.from.file != "":
 		return errors.New("both operands are files: one must be a Redis URL, or a path that ends in .env")
@@ -112,14 +115,13 @@ func (c *copyCommand) Run(ctx context.Context, s framework.Session) error {
 }
 
 func (c *copyCommand) copy(ctx context.Context, s framework.Session) (result migrate.CopyResult, _ error) {
-	from, err := c.from.source(ctx, s)
+	from, release, err := c.from.source(ctx, s)
 	if err != nil {
 		return result, err
 	}
+	defer release()
 	if server, isServer := from.(migrate.Endpoint); isServer && c.to.file != "" {
-		return withProgress(s, func(o migrate.Options) (migrate.CopyResult, error) {
-			return migrate.Export(ctx, server, c.to.file, c.replace || c.flush, o)
-		})
+		return c.export(ctx, s, server)
 	}
 
 	to, err := c.to.resolve(ctx, s)
@@ -129,5 +131,48 @@ func (c *copyCommand) copy(ctx context.Context, s framework.Session) (result mig
 	if err := c.checkDatabases(); err != nil {
 		return result, err
 	}
-	return withProgress(s, func(o migrate.Options) (migrate.CopyResult, error) { return migrate.Copy(ctx, from, to, c.mode(), o) })
+	return withProgress(s, func(o migrate.Options) (migrate.CopyResult, error) {
+		return migrate.Copy(ctx, from, to, c.mode(), o)
+	})
+}
+
+// export writes a private file, which appears only once it is complete.
+func (c *copyCommand) export(ctx context.Context, s framework.Session, from migrate.Endpoint) (
+	result migrate.CopyResult, _ error,
+) {
+	dir, base, err := safepath.OpenParent(c.to.file)
+	if err != nil {
+		return result, err
+	}
+	defer dir.Close()
+
+	replaces := c.mode() != migrate.RequireEmpty
+	errExists := problem.Errorf(problem.Forbidden, "%s exists: pass --replace to overwrite it", c.to.file)
+	switch existing, err := dir.Lstat(base); {
+	case err != nil: // Creating the file reports any other error than that it is new.
+	case existing.IsDir():
+		return result, fmt.Errorf("%s is a directory", c.to.file)
+	case !replaces:
+		return result, errExists
+	}
+
+	pending, err := safepath.NewPendingFile(dir, base)
+	if err != nil {
+		return result, fmt.Errorf("create %s: %w", c.to.file, err)
+	}
+	defer func() { _ = pending.Cleanup() }() // It does something only after another error.
+
+	result, err = withProgress(s, func(o migrate.Options) (migrate.CopyResult, error) {
+		return migrate.Export(ctx, from, migrate.File{File: pending.File}, o)
+	})
+	switch {
+	case err != nil:
+		return result, err
+	case replaces:
+		return result, pending.Replace()
+	}
+	if err = pending.Create(); errors.Is(err, fs.ErrExist) {
+		err = errExists
+	}
+	return result, err
 }

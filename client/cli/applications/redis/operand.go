@@ -3,7 +3,9 @@ package redis
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -28,7 +30,7 @@ path is an RDB file.`
 
 // redisOperand is an RDB file, or a Redis URL and the other sources of its password.
 type redisOperand struct {
-	file           migrate.File // if set, there is no endpoint
+	file           string // if set, there is no endpoint
 	endpoint       migrate.Endpoint
 	envFile        string // if set, resolve reads the endpoint from this file
 	passwordFile   string
@@ -48,19 +50,22 @@ func (o *redisOperand) parse(operand string) error {
 	case strings.HasSuffix(operand, ".env") && !strings.Contains(operand, ":"):
 		o.envFile = operand
 	case isPath, strings.HasSuffix(operand, ".rdb") && !strings.Contains(operand, "://"):
-		o.file = migrate.File(operand)
+		o.file = operand
 	default:
 		return o.parseURL(operand)
 	}
 	return nil
 }
 
-// source is like [redisOperand.resolve], but may also return a file.
-func (o *redisOperand) source(ctx context.Context, s framework.Session) (migrate.Source, error) {
-	if o.file != "" {
-		return o.file, nil
+// source is like [redisOperand.resolve], but may also open a file. The caller must call release unless there is an error.
+func (o *redisOperand) source(ctx context.Context, s framework.Session) (_ migrate.Source, release func(), _ error) {
+	if o.file == "" {
+		endpoint, err := o.resolve(ctx, s)
+		return endpoint, func() {}, err
 	}
-	return o.resolve(ctx, s)
+
+	f, err := safepath.OpenFile(o.file, os.O_RDONLY|syscall.O_NONBLOCK, 0) // A named pipe must not block it.
+	return migrate.File{File: f}, func() { _ = f.Close() }, err
 }
 
 func (o *redisOperand) parseURL(url string) (err error) {
