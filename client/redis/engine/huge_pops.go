@@ -34,13 +34,29 @@ func (p *Program) narrow(keys []string) {
 	p.Calls[0] = p.whole.WithKeys(keys[:min(len(keys), maxNarrowedKeys)])
 }
 
-// widen undoes [Program.narrow], and reports whether that had been called.
-func (p *Program) widen() bool {
-	if p.whole == nil {
-		return false
+// widenLocked undoes [Program.narrow] after an attempt that has found nothing.
+func (w *Waiter) widenLocked() {
+	p := w.program
+	if w.triedAt == nil {
+		w.triedAt = map[string]kv.Revision{}
 	}
+	for _, key := range p.Calls[0].Keys() {
+		w.triedAt[key] = p.Wait.Revision
+	}
+
+	p.Wait.Revision = w.revision // The attempt has not seen the other keys.
 	p.Calls[0], p.whole = *p.whole, nil
-	return true
+
+	for _, watch := range w.watches {
+		if w.isFilledLocked(watch) { // The attempt had no space for it, but has consumed its notification.
+			watch.wake()
+		}
+	}
+}
+
+// isFilledLocked reports whether a key has had an element since w last tried it.
+func (w *Waiter) isFilledLocked(watch *keyWatch) bool {
+	return w.revision < watch.readyAt && w.triedAt[watch.key] < watch.readyAt
 }
 
 // narrowToExisting prepares the first attempt of a huge pop.
@@ -79,7 +95,7 @@ func (w *Waiter) narrow() bool {
 
 	var filled []string
 	for _, watch := range w.watches {
-		if w.revision < watch.readyAt {
+		if w.isFilledLocked(watch) {
 			filled = append(filled, watch.key)
 		}
 	}

@@ -122,6 +122,29 @@ func TestBlocking_TriesOnlyFilledKeysOfHugePop(t *testing.T) {
 	}
 }
 
+func TestBlocking_HugePopFindsJobBehindStolenOnes(t *testing.T) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+		worker, producer := f.Connect(), f.AddProxy(0).Connect()
+		worker.Send(redistest.Encode(slices.Concat([]string{"BLPOP"}, manyQueues(), []string{"5"})...))
+		time.Sleep(time.Second)
+
+		f.SetLatency(10 * time.Millisecond)
+		pushes := []string{"MULTI"}
+		for _, name := range manyQueues()[:200] {
+			pushes = append(pushes, "RPUSH "+name+" job")
+		}
+		producer.Do(append(pushes, "EXEC")...)
+
+		// The first attempts lose their keys on the way.
+		for _, stolen := range []int{70, 140} {
+			time.Sleep(5 * time.Millisecond)
+			producer.Call(append([]string{"DEL"}, manyQueues()[:stolen]...)...)
+			time.Sleep(15 * time.Millisecond)
+		}
+		require.Regexp(t, `^\["queue:customer:\d+" "job"\]$`, worker.Read())
+	})
+}
+
 func TestBlocking_HugePopKeepsOrderOfKeys(t *testing.T) {
 	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
 		c := f.Connect()

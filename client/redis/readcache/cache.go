@@ -203,7 +203,9 @@ func (c *Cache) fetch(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 
 	s.confirmedAt.Store(max(s.confirmedAt.Load(), sentAt)) // Losing a race only shortens the time.
-	if IsCacheable(t) {                                    // Other reads, such as those of EXISTS, only make the existing entries usable again.
+
+	// Other reads, such as those of EXISTS, only make the existing entries usable again.
+	if IsCacheable(t) {
 		s.entries.addAll(t.Then, res)
 	}
 	return res, nil

@@ -270,7 +270,6 @@ func ttlCommand(name string, unit timeUnit) executor.Command {
 	return executor.Command{Name: name, Arity: 2, Keys: firstKey, Run: run, ReadOnly: true, ReadsClock: unit.isAbsolute}
 }
 
-// countSucceeded returns how many conditional operations found their condition true.
 func countFound(results []kv.OpResult) resp.Reply {
 	var count int64
 	for _, result := range results {
@@ -279,6 +278,7 @@ func countFound(results []kv.OpResult) resp.Reply {
 	return count
 }
 
+// countSucceeded returns how many conditional operations found their condition true.
 func countSucceeded(results []kv.OpResult) resp.Reply {
 	var count int64
 	for _, result := range results {
