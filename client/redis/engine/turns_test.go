@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
+	"understudy.example/pkg/kv"
 )
 
 // queueKinds has the commands that wait for a job, and that add one.
@@ -123,25 +125,31 @@ func TestBlocking_TriesOnlyFilledKeysOfHugePop(t *testing.T) {
 }
 
 func TestBlocking_HugePopFindsJobBehindStolenOnes(t *testing.T) {
-	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+	redistest.RunOn(t, redistest.InPrimary, func(f *redistest.Fixture) {
 		worker, producer := f.Connect(), f.AddProxy(0).Connect()
 		worker.Send(redistest.Encode(slices.Concat([]string{"BLPOP"}, manyQueues(), []string{"5"})...))
 		time.Sleep(time.Second)
 
-		f.SetLatency(10 * time.Millisecond)
+		// The first attempts lose all their keys on the way. By then, the watches have nothing more to report.
+		filled, attempts := manyQueues()[1000:1300], 0
+		f.SetLatency(time.Millisecond)
+		f.Intercept(func(_ context.Context, txn *kv.Txn) error {
+			attempts++
+			for _, name := range filled {
+				if attempts <= 3 && strings.Contains(txn.Then[0].Value, name) {
+					f.Write(kv.Op{Kind: kv.OpDelete, Key: name})
+				}
+			}
+			return nil
+		})
+
 		pushes := []string{"MULTI"}
-		for _, name := range manyQueues()[:200] {
+		for _, name := range filled {
 			pushes = append(pushes, "RPUSH "+name+" job")
 		}
 		producer.Do(append(pushes, "EXEC")...)
-
-		// The first attempts lose their keys on the way.
-		for _, stolen := range []int{70, 140} {
-			time.Sleep(5 * time.Millisecond)
-			producer.Call(append([]string{"DEL"}, manyQueues()[:stolen]...)...)
-			time.Sleep(15 * time.Millisecond)
-		}
 		require.Regexp(t, `^\["queue:customer:\d+" "job"\]$`, worker.Read())
+		require.Equal(t, 4, attempts)
 	})
 }
 
