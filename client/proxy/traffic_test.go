@@ -81,7 +81,7 @@ func TestProxyTraffic_KnowsEveryCommandAndCode(t *testing.T) {
 		want.Errors[string(code)] = 1
 	}
 	for _, reply := range []resp.ErrorReply{
-		"BUSYGROUP", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE", "any other",
+		"BUSYGROUP", "BUSYKEY", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE", "any other",
 	} {
 		want.Errors[reply.Code()] = 1
 	}

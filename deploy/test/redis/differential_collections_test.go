@@ -225,7 +225,46 @@ func TestDifferential_GeneratesAllStringAndKeyCommands(t *testing.T) {
 	g := newGenerator(1, 0)
 	generated := repeat(5000, func() string { return g.dataCommand("a").args[0] })
 	generated = append(generated, "SORT", "SORT_RO") // They have templates.
+	generated = append(generated, "DUMP", "RESTORE") // The next test compares them.
 	require.Subset(t, append(generated, bitCommands...), supportedCommands(t, "Strings", "Keys"))
+}
+
+// A value has many valid payloads, so this compares what RESTORE makes of them.
+func TestDifferential_DumpsAndRestoresLikeRedis(t *testing.T) {
+	requireReferenceRedis(t)
+	const duplicate = `return redis.call('RESTORE', KEYS[2], 0, redis.call('DUMP', KEYS[1]), 'REPLACE')`
+
+	// Only a proxy runs these commands.
+	r := inProxy.newRound(t, startServers(t, inProxy))
+	c := r.connect("first", "3")
+	r.send(c, command("DUMP", "missing"), command("DUMP"), command("RESTORE", "copy", "0"))
+
+	for _, kind := range []struct{ write, read string }{
+		{"SET original text", "GET copy"},
+		{"RPUSH original a 1 a", "LRANGE copy 0 -1"},
+		{"HSET original a 1 b 2", "HGETALL copy"},
+		{"SADD original 1 2 3", "SMEMBERS copy"},
+		{"ZADD original 1.5 a -inf b", "ZRANGE copy 0 -1 WITHSCORES"},
+		{"XADD original 1-1 a b", "XRANGE copy - +"},
+	} {
+		read := command(strings.Fields(kind.read)...)
+		r.send(c, command("FLUSHDB"), command(strings.Fields(kind.write)...), command("EVAL", duplicate, "2", "original", "copy"), read)
+
+		require.NoError(t, c.redis.send(encodeArray("DUMP", "original")))
+		reply, err := c.redis.read()
+		require.NoError(t, err)
+		payload := reply.data
+
+		for _, options := range []string{
+			"0", "0 REPLACE", "900000 replace", "-1 REPLACE", "x REPLACE", "1 ABSTTL REPLACE", "0 ABSTTL", "4102444800000 REPLACE ABSTTL",
+			"0 REPLACE IDLETIME 5", "0 IDLETIME -1", "0 REPLACE FREQ 255", "0 FREQ 256", "0 FREQ 1 IDLETIME 1", "0 IDLETIME", "0 bogus",
+		} {
+			words := strings.Fields(options)
+			r.send(c, command(append([]string{"RESTORE", "copy", words[0], payload}, words[1:]...)...), read,
+				request{args: []string{"PTTL", "copy"}, clockUnit: time.Millisecond})
+		}
+		r.send(c, command("RESTORE", "copy", "0", payload[:len(payload)-1], "REPLACE"), read)
+	}
 }
 
 func TestDifferential_ParsesScoresLikeRedis(t *testing.T) {

@@ -115,7 +115,8 @@ func IsServiceFailure(r Reply) bool {
 // with any data, which must not become a label.
 func (e ErrorReply) Code() string {
 	switch code, _, _ := strings.Cut(string(e), " "); code {
-	case "BUSYGROUP", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOPROTO", "NOSCRIPT", "WRONGPASS", "WRONGTYPE":
+	case "BUSYGROUP", "BUSYKEY", "ERR", "EXECABORT", "INVALIDOBJ", "NOAUTH", "NOGROUP", "NOPROTO", "NOSCRIPT",
+		"WRONGPASS", "WRONGTYPE":
 		return strings.Clone(code)
 	}
 	return "other"
