@@ -105,7 +105,7 @@ func TestRejections_AlwaysEnd(t *testing.T) {
 		known[m] = length + 1
 		return length + 1
 	}
-	require.Equal(t, 11, longest(model{}), "ten remedies, and then the failure")
+	require.Equal(t, 10, longest(model{}), "nine remedies, and then the failure")
 
 	// No other outcome between two rejections makes a remedy available again.
 	for _, m := range allModels() {
