@@ -43,6 +43,7 @@ func TestCommand_AgreesWithRedis(t *testing.T) {
 		for name := range redis {
 			r := sendAlone(t, servers.proxy, strings.Split(name, "|")...)
 			_, isDescribed := ours[name]
+			isDescribed = isDescribed && name != "sync" // Alone it asks for replication. TestRDB* use it to fetch a file.
 			require.Equal(t, isDescribed, !strings.Contains(r.text, "Understudy"), "%s: %v", name, r)
 		}
 		require.Len(t, sendAlone(t, servers.proxy, "COMMAND", "LIST").elements, len(ours))
