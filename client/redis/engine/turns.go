@@ -38,7 +38,7 @@ func (a *arrivals) update(length int, lastID collection.StreamID) {
 	a.length, a.lastID = length, lastID
 }
 
-// turn is what a proxy remembers of its races for one queue. Jobs are identified by [arrivals.count].
+// turn records the races of a proxy for one queue. Jobs are identified by [arrivals.count].
 type turn struct {
 	entered, won  int // the latest such job
 	skip, skipped int // how many more pauses to skip, and how many that were at first
@@ -51,7 +51,7 @@ type contest struct {
 	hasPaused bool
 }
 
-// awaitTurn may pause before a woken waiter's attempt. That follows even if ctx ends the pause, because the job has
+// awaitTurn may pause before a woken waiter's attempt. That follows even if ctx is canceled, because the job has
 // arrived in time.
 func (w *Waiter) awaitTurn(ctx context.Context) {
 	w.table.mu.Lock()

@@ -85,7 +85,7 @@ func (c *copier) checkHiddenEvents(ctx context.Context) error {
 	return nil
 }
 
-// describeListeners returns why clients may be waiting for keyspace notifications, or "" if none is known to.
+// describeListeners explains why clients may be waiting for keyspace notifications, or "" if none is known to.
 func (s *server) describeListeners(ctx context.Context) (string, error) {
 	replies, err := s.pipeline(ctx, []command{{"PUBSUB", "CHANNELS", "__key*"}, {"PUBSUB", "NUMPAT"}})
 	if err != nil {

@@ -45,7 +45,7 @@ func cacheForever(f *redistest.Fixture) {
 	})
 }
 
-// connectTCP returns a connection that, unlike a pipe, can accept a reply at once.
+// connectTCP returns a connection that, unlike a pipe, can accept a reply immediately.
 func connectTCP(f *redistest.Fixture) net.Conn {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(f.T, err)

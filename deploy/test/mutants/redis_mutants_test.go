@@ -66,7 +66,7 @@ func TestRedisInvariantMutants(t *testing.T) {
 
 	// Pages never change.
 	caughtBy(t, redisRounds, "TestPageCache_IsNeverStale",
-		mutant.One("each commit names its pages anew", "pkg/redis/collection/format.go", "e.Scope.Batch = e.newID()", "e.Scope.Batch = 1"))
+		mutant.One("each commit gives its pages new names", "pkg/redis/collection/format.go", "e.Scope.Batch = e.newID()", "e.Scope.Batch = 1"))
 	caughtBy(t, redisRounds, "TestPages_SurviveRepeatedRandomNumbers",
 		mutant.One("IDs depend on the revision", "pkg/redis/collection/collection.go", "uint64(revision)", "0"),
 		mutant.One("the first pages get a new ID", "pkg/redis/collection/format.go", "e.hasPages && !c.HasPages()", "false"))

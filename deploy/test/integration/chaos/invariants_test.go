@@ -187,7 +187,7 @@ func (c *chaos) statusMismatch(leaderStatus wire.Cluster) string {
 	want := leaderStatus.Maps[0]
 	for _, name := range c.Monitors.Names() {
 		status := c.HTTP.ClusterAt(framework.MonitorAt(name))
-		for i := range status.Maps { // Each monitor measures the growth by itself, and only while it runs.
+		for i := range status.Maps { // Each monitor measures the growth separately, and only while it runs.
 			status.Maps[i].Growth = want.Growth
 		}
 		if status.Leader != leaderStatus.Leader || status.Cluster != leaderStatus.Cluster ||
