@@ -71,7 +71,7 @@ func (r *commandReader) finishCommand() {
 // Read implements [io.Reader] for the parser. Before it waits for input, it replies to the commands read so far, because
 // the client may be waiting for that.
 func (r *commandReader) Read(p []byte) (int, error) {
-	r.subscriber.finishUnsubscribing()
+	r.subscriber.startDraining()
 	r.subscriber.forgetRevision()
 	for {
 		r.pipeline.extendOrSubmit(len(p))

@@ -63,9 +63,9 @@ func (d *dispatcher) dispatch(args []string) resp.Reply {
 	h := d.server.handlers.lookup(cmd, args)
 	if !h.has(whileSubscribed) {
 		d.subscriber.forgetRevision()
-	}
-	if !h.has(unsubscribes) {
 		d.subscriber.finishUnsubscribing()
+	} else if !h.has(unsubscribes) {
+		d.subscriber.startDraining()
 	}
 
 	if rejection != nil {

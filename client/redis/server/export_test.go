@@ -47,3 +47,5 @@ func (s *Server) BufferWaiters() *atomic.Int64 { return &s.buffers.waiters }
 
 // TracedBytes returns the memory of the commands that MONITOR has yet to show.
 func (s *Server) TracedBytes() int64 { return s.feed.tracedBytes.Load() }
+
+const MaxDrains = maxDrains

@@ -10,6 +10,8 @@ import (
 	"understudy.example/pkg/redis/presence"
 	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/sys/logs"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/routing"
 )
 
 // topic is the channel or pattern of a subscription.
@@ -26,6 +28,9 @@ func subscriptionBytes(name string) int {
 // maxEarlyBytes limits the invalidations that are kept for a RESP2 client until it subscribes.
 const maxEarlyBytes = 16 << 10
 
+// maxDrains limits the batches of UNSUBSCRIBE commands that a connection waits for in the background.
+const maxDrains = 64
+
 // subscriber holds a connection's subscriptions.
 type subscriber struct {
 	broker   *broker
@@ -38,7 +43,7 @@ type subscriber struct {
 	bytes  int // their memory
 
 	// broker.mu guards these fields:
-	registered int    // how many topics the broker has of it
+	registered int    // how many topics the broker has of it, except those that are draining
 	early      []byte // the encoded invalidations that await its first subscription; incomplete above [maxEarlyBytes]
 
 	// after is the revision that the latest SUBSCRIBE has read. Those that had arrived by then can start there too, which
@@ -46,9 +51,10 @@ type subscriber struct {
 	after *kv.Revision
 
 	// leaving has the subscriptions that the latest commands have ended, and unconfirmed their replies. The broker still
-	// delivers their messages. See [subscriber.finishUnsubscribing].
+	// delivers their messages. See [subscriber.startDraining].
 	leaving     []topic
 	unconfirmed []resp.Reply
+	drains      []<-chan struct{} // each is closed when its goroutine has finished
 }
 
 // forgetRevision keeps a subscription from getting messages that were published before it was requested. It must be called
@@ -67,6 +73,11 @@ func (s *subscriber) subscribe(names []string, kind presence.Kind) resp.Reply {
 	}
 	if bytes > max(s.out.memory.halfOfFree(), freeInputBytes) {
 		return resp.MemoryLimitf("the connection's subscriptions exceed its share of the proxy's --memory")
+	}
+
+	// The broker has only one subscription per topic and client.
+	if slices.ContainsFunc(names, func(name string) bool { return s.broker.isDraining(s, topic{Kind: kind, Name: name}) }) {
+		s.finishUnsubscribing()
 	}
 
 	return s.pipeline.query(func(ctx context.Context, cluster *engine.Conn) (resp.Reply, error) {
@@ -134,7 +145,7 @@ func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, 
 
 	// The client must not learn of a subscription before other proxies count it. Delaying only the output lets pipelined
 	// commands share a write, and lets the client get every message that has counted it.
-	s.out.delayUntil(s.broker.recorder.Flush())
+	s.out.addBarrier(s.broker.recorder.Flush())
 	for _, confirmation := range confirmations {
 		s.pipeline.respond(confirmation)
 	}
@@ -174,34 +185,73 @@ func (s *subscriber) leave(t topic) {
 	}
 }
 
-// finishUnsubscribing ends the subscriptions that the client has left, and confirms that. It must be called before more
-// input is read, and before any other command. Consecutive commands thus share its write.
+// startDraining ends the subscriptions that the client has left, and confirms that, in the background. It must be called
+// before more input is read, and before any other command. Consecutive commands thus share its write.
 //
 // A publisher may rely on the count that PUBLISH returns. The client is therefore confirmed only once no proxy counts it any
 // longer, and it has been sent the messages that have counted it. If the cluster rejects either step, it is confirmed
 // anyway.
-func (s *subscriber) finishUnsubscribing() {
-	if len(s.leaving) > 0 {
-		_ = s.pipeline.useCluster(func() error {
-			if recorded := s.broker.recorder.Flush(); recorded != nil {
+//
+// Only the output waits for that. Celery sends UNSUBSCRIBE and SUBSCRIBE for each task without reading the replies, and
+// starts the task on another connection. If the SUBSCRIBE waited too, the result could be published before it, and the
+// caller would wait for that forever.
+func (s *subscriber) startDraining() {
+	if len(s.unconfirmed) == 0 && len(s.leaving) == 0 {
+		return
+	}
+	s.awaitDrains(maxDrains - 1)
+	leaving, confirmations := s.leaving, s.unconfirmed
+	s.leaving, s.unconfirmed = nil, nil
+
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	if len(leaving) > 0 {
+		drained := make(chan struct{})
+		s.drains = append(s.drains, drained)
+		s.out.addBarrier(drained)
+		s.broker.drainLocked(s, leaving, drained)
+
+		ctx := routing.WithWantedFunc(s.session.ctx, nil) // Only the connection's goroutine may look at its input.
+		recorded := s.broker.recorder.Flush()
+		go func() {
+			defer close(drained)
+			if recorded != nil {
 				<-recorded
 			}
-			return s.broker.awaitDelivery(s.session.ctx)
-		})
-		s.removeLeaving()
+			for resp.IsOutage(s.broker.awaitDelivery(ctx)) {
+				if wake.Sleep(ctx, outagePause) != nil {
+					break
+				}
+			}
+			s.broker.remove(s, leaving)
+		}()
 	}
 
-	for _, confirmation := range s.unconfirmed {
+	for _, confirmation := range confirmations {
 		s.out.add(confirmation)
 	}
-	s.unconfirmed = nil
+	s.out.send()
 }
 
-func (s *subscriber) removeLeaving() {
-	for _, t := range s.leaving {
-		s.broker.remove(s, t)
+// finishUnsubscribing waits until the subscriptions that the client has left have ended. It must be called before any
+// command that could publish to them or count them.
+func (s *subscriber) finishUnsubscribing() {
+	s.startDraining()
+	s.awaitDrains(0)
+}
+
+// awaitDrains waits until at most limit are left.
+func (s *subscriber) awaitDrains(limit int) {
+	if len(s.drains) <= limit {
+		return
 	}
-	s.leaving = nil
+
+	_ = s.pipeline.watchdog.observe(func() error {
+		for ; len(s.drains) > limit; s.drains = s.drains[1:] {
+			<-s.drains[0]
+		}
+		return nil
+	})
 }
 
 // quit is like UNSUBSCRIBE for all subscriptions, without confirmations.
@@ -221,7 +271,7 @@ func (s *subscriber) leaveAll() {
 
 func (s *subscriber) close() {
 	s.leaveAll()
-	s.removeLeaving()
+	s.broker.remove(s, s.leaving)
 }
 
 // account accounts for a new subscription if sign is 1, or for a removed one if it is -1.
@@ -268,7 +318,7 @@ func (s *subscriber) invalidate(names []string) {
 		s.early = append(s.early, messages[:min(len(messages), maxEarlyBytes+1-len(s.early))]...)
 		return
 	}
-	s.push(messages)
+	s.push(nil, messages)
 }
 
 // sendEarlyLocked sends the invalidations that preceded the first subscription, or disconnects the client if some are lost.
@@ -278,14 +328,15 @@ func (s *subscriber) sendEarlyLocked() {
 	case len(s.early) > maxEarlyBytes:
 		s.dropLagging()
 	case len(s.early) > 0:
-		s.push(s.early)
+		s.push(nil, s.early)
 	}
 	s.early = nil
 }
 
-// push sends encoded messages, or disconnects a client that is too far behind. Any goroutine may call it.
-func (s *subscriber) push(messages []byte) {
-	if !s.out.push(messages) {
+// push sends encoded messages as [output.pushBefore] does, or disconnects a client that is too far behind. Any goroutine
+// may call it.
+func (s *subscriber) push(barrier <-chan struct{}, messages []byte) {
+	if !s.out.pushBefore(barrier, messages) {
 		s.dropLagging()
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/redis/redistest"
+	"understudy.example/client/redis/server"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 )
@@ -51,6 +52,49 @@ func TestUnsubscribe_FollowsCountedMessages(t *testing.T) {
 				require.Equal(f.T, last, subscriber.Read())
 			})
 		}
+	}
+}
+
+// Celery reads no confirmation before it starts a task, whose result is published on the new channel.
+func TestUnsubscribe_DelaysNoLaterSubscription(t *testing.T) {
+	for _, tasks := range []int{1, server.MaxDrains} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			worker := f.Connect()
+			f.Configure(func(o *redistest.Options) { o.Engine.Service = laggingWatches{o.Engine.Service} })
+			caller := f.Connect()
+			caller.Do("SUBSCRIBE 0")
+			worker.Do("PUBLISH 0 result")
+
+			start := time.Now()
+			for i := range tasks {
+				caller.Send(fmt.Sprintf("UNSUBSCRIBE %d\r\n", i))
+				time.Sleep(time.Millisecond)
+				caller.Send(fmt.Sprintf("SUBSCRIBE %d\r\n", i+1))
+				time.Sleep(time.Millisecond)
+				require.Equal(f.T, "1", worker.Do(fmt.Sprintf("PUBLISH %d result", i+1)))
+			}
+			require.Less(f.T, time.Since(start), time.Second, "the first UNSUBSCRIBE must still be waiting")
+
+			for i := range tasks {
+				require.Equal(f.T, fmt.Sprintf(`["message" "%d" "result"]`, i), caller.Read())
+				require.Equal(f.T, fmt.Sprintf(`["unsubscribe" "%d" 0]`, i), caller.Read())
+				require.Equal(f.T, fmt.Sprintf(`["subscribe" "%d" 1]`, i+1), caller.Read())
+			}
+			require.Equal(f.T, fmt.Sprintf(`["message" "%d" "result"]`, tasks), caller.Read())
+		})
+	}
+}
+
+func TestUnsubscribe_KeepsOrderInLongPipeline(t *testing.T) {
+	for _, channels := range []int{1, server.MaxDrains + 2} {
+		redistest.Run(t, func(f *redistest.Fixture) {
+			var commands, want []string
+			for i := range server.MaxDrains + 2 {
+				commands = append(commands, fmt.Sprint("SUBSCRIBE ", i%channels), fmt.Sprint("UNSUBSCRIBE ", i%channels))
+				want = append(want, fmt.Sprintf(`["subscribe" "%[1]d" 1]; ["unsubscribe" "%[1]d" 0]`, i%channels))
+			}
+			require.Equal(f.T, strings.Join(append(want, "0"), "; "), f.Connect().Do(append(commands, "PUBLISH 0 x")...))
+		})
 	}
 }
 
