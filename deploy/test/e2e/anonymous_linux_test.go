@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/understudy"
@@ -79,7 +80,7 @@ func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 		require.Empty(t, f.findLogs("m1", 0, "heartbeat expired, retrying"))
 		// Other tests share the disk and CPUs, so the standby may lag briefly.
 		for _, removal := range f.findLogs(before.Primary, 0, "standby removed from the in-sync set") {
-			require.Equal(t, "its acknowledgment timed out", removal["reason"], "a node left the in-sync set")
+			require.Equal(t, string(protocol.CauseOverdue), removal["reason"], "a node left the in-sync set")
 		}
 	}
 	f.awaitInSync("app1", "app2")
