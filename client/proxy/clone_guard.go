@@ -20,16 +20,19 @@ import (
 const (
 	// cloneCheckTimeout is how long the first connection waits for the proxy's own node, if that does not respond.
 	cloneCheckTimeout = time.Second
-	// cloneRecheckInterval is how often a proxy that rejects its clients looks for a node on its machine.
-	cloneRecheckInterval = 5 * time.Second
+	// cloneRecheckInterval is the pause between two checks, and so about how long a clone serves after its original's return.
+	cloneRecheckInterval = time.Second
+	// memberRecheckInterval is how often a proxy that rejects its clients looks for a node on its machine.
+	memberRecheckInterval = 5 * time.Second
 )
 
-// cloneGuard is a login that opens no connection from a clone of a node's machine, such as a snapshot that was booted as a
+// cloneGuard is a login that has no connection from a clone of a node's machine, such as a snapshot that was booted as a
 // staging server. It is safe for concurrent use.
 //
-// Stopping the original's proxy would be worse than letting a clone serve. The guard therefore rejects only before the
-// proxy has served anything, and only on proof: the node that this login belongs to responds with another boot ID.
-// Addresses are no proof, because of NAT, and neither are machine IDs, which a snapshot may keep.
+// Stopping the original's proxy would be worse than letting a clone serve, so the guard rejects only on proof: the node that
+// this login belongs to responds with another boot ID, or the machine ID has changed since that node last ran here.
+// Addresses are no proof, because of NAT. An unchanged machine ID is none either, because a snapshot may keep it, so a
+// proxy whose node is down serves, and keeps asking.
 //
 // A copy of a machine can become a member, by replacing a lost machine or its own original. The rejection therefore ends
 // once any node responds with this machine's boot ID. Silence of the original's node never ends it, or a clone would serve
@@ -38,15 +41,34 @@ type cloneGuard struct {
 	clusterclient.Login
 	addresses []string // of the cluster's processes, in addition to those that the login lists now
 	bootID    string
+	home      homeMachineFile
 	log       zerolog.Logger
 
-	isClaimed atomic.Bool           // set by the call of Dial that decides
-	decided   chan struct{}         // closed once that call has decided
+	isClaimed atomic.Bool           // set by the call of Dial that runs the first check
+	checked   chan struct{}         // closed after the first check
+	isSettled atomic.Bool           // the proxy may serve, and needs no further check
 	rejection atomic.Pointer[error] // nil unless the guard rejects
+
+	// rejected is done from the first rejection on, which closes the connections that were opened before it.
+	rejected    context.Context
+	setRejected context.CancelFunc
+
+	// unrelated holds the addresses that have responded without claiming the login. Only [cloneGuard.check] uses it.
+	unrelated map[string]bool
 }
 
-func newCloneGuard(login clusterclient.Login, addresses []string, bootID string, log zerolog.Logger) *cloneGuard {
-	return &cloneGuard{Login: login, addresses: addresses, bootID: bootID, log: log, decided: make(chan struct{})}
+func newCloneGuard(o Options, addresses []string) *cloneGuard {
+	g := &cloneGuard{
+		Login:     o.Login,
+		addresses: addresses,
+		bootID:    o.Supervisor.BootID,
+		home:      newHomeMachineFile(o),
+		log:       o.Log,
+		checked:   make(chan struct{}),
+		unrelated: map[string]bool{},
+	}
+	g.rejected, g.setRejected = context.WithCancel(context.Background())
+	return g
 }
 
 // Dial implements [clusterclient.Login].
@@ -61,72 +83,122 @@ func (g *cloneGuard) Dial(ctx context.Context, network, address string) (net.Con
 		return nil, err
 	}
 	if !g.isClaimed.Swap(true) {
-		g.decide()
+		g.check(context.Background())
+		close(g.checked)
 	}
 
-	<-g.decided // This takes at most cloneCheckTimeout.
+	<-g.checked // This takes at most cloneCheckTimeout.
+	if g.isSettled.Load() {
+		return conn, nil
+	}
 	if rejection := g.rejection.Load(); rejection != nil {
 		_ = conn.Close() // Nothing was sent.
 		return nil, *rejection
 	}
-	return conn, nil
+	return provisionalConn{conn, context.AfterFunc(g.rejected, func() { _ = conn.Close() })}, nil
 }
 
-func (g *cloneGuard) decide() {
-	defer close(g.decided)
-
-	isMember, original := g.askNodes(context.Background())
-	if isMember || original == "" {
-		return
-	}
-
-	var rejection error = problem.Errorf(problem.Unauthenticated, "this login works only on the machine of %s, "+
-		"and this is a copy or another host: see /usr/share/understudy/docs/proxy.md#copied-machines", original)
-	g.rejection.Store(&rejection)
-	g.log.Error().Err(rejection).Msg("rejecting all requests")
+// provisionalConn is a connection that a later rejection closes.
+type provisionalConn struct {
+	net.Conn
+	release func() bool
 }
 
-// run ends a rejection once this machine has become a member. It returns then, or when ctx is done.
+func (c provisionalConn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}
+
+// run repeats the check until the proxy may serve permanently, or ctx is done.
 func (g *cloneGuard) run(ctx context.Context) {
 	select {
-	case <-g.decided:
+	case <-g.checked:
 	case <-ctx.Done():
 	}
 
-	for g.rejection.Load() != nil && wake.Sleep(ctx, cloneRecheckInterval) == nil {
-		if isMember, _ := g.askNodes(ctx); isMember {
-			g.rejection.Store(nil)
-			g.log.Info().Msg("a node runs on this machine, serving requests")
+	for !g.isSettled.Load() {
+		pause := cloneRecheckInterval
+		if g.rejection.Load() != nil {
+			pause = memberRecheckInterval
 		}
+		if wake.Sleep(ctx, pause) != nil {
+			return
+		}
+		g.check(ctx)
 	}
 }
 
-// askNodes reports whether a node runs on this machine. original is the login's own node, if that has responded.
-//
-// It asks all processes at the same time, because the login does not record which address is that of its node.
-func (g *cloneGuard) askNodes(ctx context.Context) (isMember bool, original string) {
-	ctx, cancel := context.WithTimeout(ctx, cloneCheckTimeout)
-	defer cancel()
-	isHere := func(host wire.ProxyHost) bool { return host.MemberBootID == g.bootID }
+// check asks the cluster's processes where this machine belongs, and acts on their responses.
+func (g *cloneGuard) check(ctx context.Context) {
+	isRejecting := g.rejection.Load() != nil
 
 	addresses := slices.Concat(g.addresses, g.Addresses())
 	slices.Sort(addresses)
-	addresses = slices.Compact(addresses)
+	addresses = slices.DeleteFunc(slices.Compact(addresses), func(a string) bool { return g.unrelated[a] && !isRejecting })
+	hosts := g.askProcesses(ctx, addresses)
 
-	hosts := make([]wire.ProxyHost, len(addresses))
+	var original string
+	for address, host := range hosts {
+		if host.MemberBootID == g.bootID {
+			g.accept(host.Node)
+			return
+		}
+		original = cmp.Or(original, host.Node)
+		g.unrelated[address] = host.Node == ""
+	}
+
+	switch original = cmp.Or(original, g.home.nodeLeftBehind()); {
+	case isRejecting:
+	case original != "":
+		g.reject(original)
+	case len(hosts) == len(addresses): // The login belongs to no node, as on a host outside the cluster.
+		g.isSettled.Store(true)
+	}
+}
+
+// accept lets the proxy serve on a member's machine. node is that member if the login belongs to it, and otherwise "".
+func (g *cloneGuard) accept(node string) {
+	g.isSettled.Store(true)
+	if g.rejection.Swap(nil) != nil {
+		g.log.Info().Msg("a node runs on this machine, serving requests")
+	}
+	g.home.save(node)
+}
+
+func (g *cloneGuard) reject(original string) {
+	var rejection error = problem.Errorf(problem.Unauthenticated, "this login works only on the machine of %s, "+
+		"and this is a copy or another host: see /usr/share/understudy/docs/proxy.md#copied-machines", original)
+	g.rejection.Store(&rejection)
+	g.setRejected()
+	g.log.Error().Err(rejection).Msg("rejecting all requests")
+}
+
+// askProcesses returns the responses by address. A monitor's is empty. It returns early if a node runs on this machine.
+//
+// It asks all processes at the same time, because the login does not record which address is that of its node.
+func (g *cloneGuard) askProcesses(ctx context.Context, addresses []string) map[string]wire.ProxyHost {
+	ctx, cancel := context.WithTimeout(ctx, cloneCheckTimeout)
+	defer cancel()
+
+	hosts := map[string]wire.ProxyHost{}
+	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for i, address := range addresses {
+	for _, address := range addresses {
 		wg.Go(func() {
-			_ = getOnNewConnection(ctx, g.Login, address, wire.PathProxyHost, &hosts[i]) // A failure proves nothing.
-			if isHere(hosts[i]) {
+			var host wire.ProxyHost
+			err := getOnNewConnection(ctx, g.Login, address, wire.PathProxyHost, &host)
+			if err != nil && problem.CodeOf(err) != problem.NotFound {
+				return // A failure proves nothing.
+			}
+			if host.MemberBootID == g.bootID {
 				cancel()
 			}
+
+			mu.Lock()
+			defer mu.Unlock()
+			hosts[address] = host
 		})
 	}
 	wg.Wait()
-
-	for _, host := range hosts {
-		original = cmp.Or(original, host.Node)
-	}
-	return slices.ContainsFunc(hosts, isHere), original
+	return hosts
 }

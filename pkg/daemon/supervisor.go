@@ -21,6 +21,8 @@ type Supervisor struct {
 	Watchdog time.Duration
 	// BootID identifies the machine's current boot. It is empty outside the package's units.
 	BootID string
+	// MachineID is the content of /etc/machine-id. It is empty outside the package's unit for proxies.
+	MachineID string
 }
 
 // SupervisorFromEnv returns the supervisor specified by the process's environment.
@@ -35,8 +37,9 @@ func SupervisorFromEnv() Supervisor {
 			_, err := sddaemon.SdNotify(false, message)
 			return err
 		},
-		Watchdog: watchdog,
-		BootID:   os.Getenv("MACHINE_BOOT_ID"),
+		Watchdog:  watchdog,
+		BootID:    os.Getenv("MACHINE_BOOT_ID"),
+		MachineID: os.Getenv("MACHINE_ID"),
 	}
 }
 

@@ -67,16 +67,33 @@ func (w *Watcher) Statuses() []wire.ProxyStatus {
 // Host describes this machine to the proxy that has logged in as user.
 func (w *Watcher) Host(user string) wire.ProxyHost {
 	host := wire.ProxyHost{MemberBootID: w.opts.BootID}
-	name, isOwn := proxyunit.NameOfUser(user, w.opts.Node)
-	if !isOwn || w.opts.BootID == "" {
-		return host
-	}
-
-	if _, ok := w.opts.Installed()[proxyunit.InstanceFor(name)]; ok {
+	if w.opts.BootID != "" && w.isInstalledFor(user) {
 		host.Node = w.opts.Node
 		host.BootID = w.opts.BootID
 	}
 	return host
+}
+
+// isInstalledFor reports whether the installer has created user for one of this machine's proxies.
+func (w *Watcher) isInstalledFor(user string) bool {
+	instances := w.opts.Installed()
+
+	// A shortened user cannot be parsed, so try each name that it may have been made from.
+	parsed, _ := proxyunit.NameOfUser(user, w.opts.Node)
+	names := []string{parsed}
+	for instance := range instances {
+		names = append(names, string(instance))
+	}
+	for _, u := range w.opts.Users() {
+		if u.Name == user && len(u.Grants) == 1 {
+			names = append(names, u.Grants[0].Map)
+		}
+	}
+
+	return slices.ContainsFunc(names, func(name string) bool {
+		_, isInstalled := instances[proxyunit.InstanceFor(name)]
+		return isInstalled && proxyunit.IsUser(user, name, w.opts.Node)
+	})
 }
 
 // Run checks the proxies until ctx is done.

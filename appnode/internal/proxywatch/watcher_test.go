@@ -3,6 +3,7 @@ package proxywatch
 import (
 	"bufio"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -220,5 +221,32 @@ func TestWatcher_AcceptsOnlyKnownUse(t *testing.T) {
 			require.Equal(t, want, m.after(1, func() { m.respond = respond }))
 			require.Equal(t, wire.ProxyServing, m.after(1, func() { m.respond = respondWith(http.StatusOK, "first") }))
 		})
+	}
+}
+
+func TestHost_ClaimsOnlyOwnLongNames(t *testing.T) {
+	const node, sibling = "prod-europe-west3-customer-portal-server-01", "prod-europe-west3-customer-portal-server-02"
+	const shortenedBefore = "customer-portal-stagin.prod-europe-west3-custo-%.8x"
+
+	for _, name := range []string{"shop", "twenty-letter-name-1", "customer-portal-staging", "shop.example.com"} {
+		for _, machine := range []string{node[:42], node, node + ".example.com"} {
+			var users []protocol.User
+			w := New(Options{
+				Node: machine, BootID: "boot",
+				Users: func() []protocol.User { return users },
+				Installed: func() map[proxyunit.Instance]proxyunit.Proxy {
+					return map[proxyunit.Instance]proxyunit.Proxy{proxyunit.InstanceFor(name): {}}
+				},
+			})
+			require.Equal(t, machine, w.Host(proxyunit.User(name, machine)).Node, name)
+			require.Empty(t, w.Host(proxyunit.User(name, sibling)).Node, name)
+			require.Empty(t, w.Host(proxyunit.User(name+"2", machine)).Node, name)
+
+			if name == "customer-portal-staging" {
+				old := fmt.Sprintf(shortenedBefore, sha256.Sum256([]byte(name+"."+machine)))
+				users = []protocol.User{{Name: old, Grants: []protocol.Grant{{Map: name}}}}
+				require.Equal(t, machine, w.Host(old).Node)
+			}
+		}
 	}
 }

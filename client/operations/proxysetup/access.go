@@ -34,6 +34,9 @@ type accessPlan struct {
 
 // machineUser returns the name of this machine's user.
 func (p *session) machineUser() string {
+	if p.installed != nil && proxyunit.IsUser(p.installed.User, p.Name, p.member.Name()) {
+		return p.installed.User
+	}
 	return proxyunit.User(p.Name, p.member.Name())
 }
 
@@ -76,7 +79,7 @@ func (p *session) planAccess(ctx context.Context) error {
 
 	// A machine that was built from another's snapshot has that machine's login. The cluster accepts it, but the proxy would
 	// take its machine for a clone. The other node keeps its user.
-	isOwnerOfLogin := func(n wire.NodeStatus) bool { return p.Login.User == proxyunit.User(p.Name, n.Name) }
+	isOwnerOfLogin := func(n wire.NodeStatus) bool { return proxyunit.IsUser(p.Login.User, p.Name, n.Name) }
 	if p.Login.User != p.machineUser() && slices.ContainsFunc(status.Nodes, isOwnerOfLogin) {
 		p.Printf("replacing the login of %s, which belongs to another machine", p.Login.User)
 		return p.planUser(status, users.Users)

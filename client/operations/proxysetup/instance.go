@@ -41,7 +41,7 @@ func (p *session) chooseNamedInstance() error {
 	for _, name := range p.candidateInstances() {
 		login, err := secure.ReadLoginFile(p.changes.Path(name.ConfigFile("login")))
 		switch {
-		case err == nil && (name == p.instance || login.User == p.Name || login.User == p.machineUser()):
+		case err == nil && (name == p.instance || login.User == p.Name || proxyunit.IsUser(login.User, p.Name, p.member.Name())):
 			p.instance = name
 			p.installed = login
 			return nil

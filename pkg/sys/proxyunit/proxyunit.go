@@ -43,13 +43,24 @@ const (
 	EarlierRelayPasswordsName = "relay-password.earlier"
 )
 
-// User returns the user of the proxy name on a machine. A name that would be too long is shortened with a hash.
+// User returns the user of the proxy name on a machine. A user that would be too long is named after the instance instead,
+// and shortened with a hash if necessary, because the node knows only the instances and must recognize their users.
 func User(name, machine string) string {
-	user := name + "." + machine
-	if protocol.CheckUserName(user) != nil {
-		return fmt.Sprintf("%.22s.%.23s-%.8x", name, machine, sha256.Sum256([]byte(user)))
+	for _, user := range []string{name + "." + machine, string(InstanceFor(name)) + "." + machine} {
+		if protocol.CheckUserName(user) == nil {
+			return user
+		}
 	}
-	return user
+	return shortenedUser(string(InstanceFor(name)), machine)
+}
+
+func shortenedUser(name, machine string) string {
+	return fmt.Sprintf("%.22s.%.23s-%.8x", name, machine, sha256.Sum256([]byte(name+"."+machine)))
+}
+
+// IsUser reports whether user belongs to the proxy name on a machine. Logins from before 0.14.0 shorten the name itself.
+func IsUser(user, name, machine string) bool {
+	return user == User(name, machine) || user == shortenedUser(name, machine)
 }
 
 // NameOfUser is the inverse of [User], except for shortened names. It reports whether user has that form.

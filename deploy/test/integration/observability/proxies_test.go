@@ -67,11 +67,14 @@ func (s *proxyServices) setInstalled(node string, isInstalled bool) {
 }
 
 // startOn starts a proxy with the login of node, on a host that has the given boot ID.
-func (s *proxyServices) startOn(host, node, bootID string) framework.LocalProxy {
+func (s *proxyServices) startOn(host, node, bootID string, configure ...func(*proxy.Options)) framework.LocalProxy {
 	login := secure.Credentials{LoginFile: s.logins[node]}
 	return s.Clients.StartProxyAs(host, login, "shop", s.Clients.Near(node), func(o *proxy.Options) {
 		o.Supervisor.BootID = bootID
 		o.IsLocal = func(string) bool { return false } // as behind NAT
+		for _, f := range configure {
+			f(o)
+		}
 	})
 }
 
@@ -310,6 +313,48 @@ func TestProxy_RejectsRequestsOnClone(t *testing.T) {
 		s.stop("app2")
 		s.start("app2")
 		require.Equal(t, "OK", s.running["app2"].Redis().Do("SET", "k", "v"))
+	})
+}
+
+// The provider has shut the original down for the snapshot, and the clone has kept its machine ID.
+func TestProxy_StopsServingOnCloneOnceOriginalReturns(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		s.Nodes.Stop("app2")
+		s.stop("app2")
+		s.start("app2")
+		clone := s.startOn("staging", "app2", "boot of the clone").Redis()
+		require.Equal(t, "OK", s.running["app2"].Redis().Do("SET", "order", "paid"))
+		require.Equal(t, "paid", clone.Do("GET", "order"))
+
+		time.Sleep(time.Minute)
+		s.Nodes.Start("app2")
+		time.Sleep(3 * time.Second)
+		require.Contains(t, clone.Do("FLUSHALL"), "this login works only on the machine of app2")
+		require.Equal(t, "paid", s.running["app2"].Redis().Do("GET", "order"))
+	})
+}
+
+func TestProxy_RecognizesCloneByMachineID(t *testing.T) {
+	withProxyServices(t, func(t *testing.T, s *proxyServices, _ *webhook) {
+		s.logins["own"] = s.Admin.LoginFile("staging", "shop")
+		disk := t.TempDir()
+		boot := func(host, login, bootID, machineID string) string {
+			p := s.startOn(host, login, bootID, func(o *proxy.Options) {
+				o.StateDir = disk
+				o.Supervisor.MachineID = machineID
+			})
+			defer func() { require.NoError(t, p.Process.Stop()) }()
+			return p.Redis().Do("SET", "k", "v")
+		}
+		original := framework.ProxyHostOf("app2")
+		s.stop("app2")
+		require.Equal(t, "OK", boot(original, "app2", "boot of app2", "original"))
+
+		s.Nodes.Stop("app2")
+		require.Equal(t, "OK", boot(original, "app2", "next boot", "original"))
+		require.Contains(t, boot("staging", "app2", "boot of the clone", "new"), "this login works only on the machine of app2")
+
+		require.Equal(t, "OK", boot("staging", "own", "boot of the clone", "new"))
 	})
 }
 
