@@ -20,6 +20,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/sys/wake"
 )
 
 const (
@@ -31,6 +32,8 @@ const (
 	maxWriteDelay = 8 * time.Second
 	// abortTimeout limits the cleanup after a failed upload, which also delays the exit after Ctrl-C.
 	abortTimeout = 5 * time.Second
+	// regionRetryPause is the library's average pause between two attempts.
+	regionRetryPause = 500 * time.Millisecond
 )
 
 // errUnavailable describes a failure of the network or the object store.
@@ -96,7 +99,23 @@ func openBucket(ctx context.Context, location string, opts Options) (*bucket, er
 	if err != nil {
 		return nil, err
 	}
-	return &bucket{s3: s3, name: name, prefix: prefix, encryption: encryption}, nil
+
+	b := &bucket{s3: s3, name: name, prefix: prefix, encryption: encryption}
+	return b, b.awaitRegion(ctx)
+}
+
+// awaitRegion makes the library look up the bucket's region, unless one is configured. The library caches the result,
+// but this is the only request that it does not retry. A rejection is left to the next request, which can explain it better.
+func (b *bucket) awaitRegion(ctx context.Context) error {
+	for attempt := 1; ; attempt++ {
+		_, err := b.s3.GetBucketLocation(ctx, b.name)
+		if err = b.wrap("find the region of", "", err); !errors.Is(err, errUnavailable) {
+			return nil
+		}
+		if attempt == maxAttempts || wake.Sleep(ctx, regionRetryPause) != nil {
+			return err
+		}
+	}
 }
 
 // root returns the same bucket without a prefix.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/pem"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -356,6 +358,10 @@ func writeNothing(io.Writer) error { return nil }
 
 // openInMemory opens a bucket whose requests reach handler over in-memory connections, so that time can be virtual.
 func openInMemory(t *testing.T, handler http.HandlerFunc) *bucket {
+	return openInRegion(t, "here", handler)
+}
+
+func openInRegion(t *testing.T, region string, handler http.HandlerFunc) *bucket {
 	network := memnet.New(1)
 	listener, err := network.Host("store").Listen(t.Context(), "store:80")
 	require.NoError(t, err)
@@ -369,7 +375,7 @@ func openInMemory(t *testing.T, handler http.HandlerFunc) *bucket {
 	}}
 	t.Cleanup(transport.CloseIdleConnections)
 
-	s3, err := minio.NewCore("store", &minio.Options{Region: "here", Transport: &timeoutBreaker{next: transport}, MaxRetries: maxAttempts})
+	s3, err := minio.NewCore("store", &minio.Options{Region: region, Transport: &timeoutBreaker{next: transport}, MaxRetries: maxAttempts})
 	require.NoError(t, err)
 	return &bucket{s3: s3, name: "backups"}
 }
@@ -386,6 +392,29 @@ func TestUpload_WaitsOutThrottling(t *testing.T) {
 		})
 		require.NoError(t, b.create(t.Context(), "name", writeNothing))
 	})
+}
+
+func TestAwaitRegion_RetriesOnlyWhileStoreIsUnavailable(t *testing.T) {
+	for _, c := range []struct{ status, failures, wantRequests int }{
+		{http.StatusServiceUnavailable, maxAttempts - 1, maxAttempts},
+		{http.StatusTooManyRequests, maxAttempts, maxAttempts},
+		{http.StatusBadRequest, 1, 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var requests atomic.Int32
+			b := openInRegion(t, "", func(w http.ResponseWriter, _ *http.Request) {
+				if int(requests.Add(1)) <= c.failures {
+					w.WriteHeader(c.status)
+					return
+				}
+				_, _ = io.WriteString(w, "<LocationConstraint>here</LocationConstraint>")
+			})
+
+			err := b.awaitRegion(t.Context())
+			require.Equal(t, c.failures == maxAttempts, errors.Is(err, errUnavailable), "%v", err)
+			require.EqualValues(t, c.wantRequests, requests.Load())
+		})
+	}
 }
 
 func TestUpload_GivesUpSoonIfStoreHangs(t *testing.T) {

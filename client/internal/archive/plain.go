@@ -24,13 +24,14 @@ func Unencrypted() Keys { return Keys{isDeclined: true} }
 // isMissing reports whether there is neither a key nor the choice of none.
 func (k Keys) isMissing() bool { return !k.isSet() && !k.isDeclined }
 
-// checkPlain returns an error if the plain backup added would follow an encrypted one, or be the first in a bucket.
+// checkPlain returns an error if the plain backup added might follow an encrypted one, or be the first in a bucket.
 func (a *Archive) checkPlain(ctx context.Context, added entry) error {
 	_, isBucket := a.storage.(*bucket)
 
 	entries, err := a.list(ctx)
-	if errors.Is(err, fs.ErrPermission) { // An upload-only access key may have been storing plain backups all along.
-		return nil
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("no key is set, and %s cannot be listed to see whether its backups are encrypted: %s",
+			a.storage.location(""), keyRemedy)
 	}
 	if err != nil {
 		return err

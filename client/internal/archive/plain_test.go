@@ -68,12 +68,14 @@ func TestSave_NeedsKeyForNewPrefix(t *testing.T) {
 		listing    string
 		wantErr    string
 	}{
-		"new":           {Keys{}, http.StatusOK, "", "no key is set"},
-		"with a key":    {keysOf(t, newKey(t)), http.StatusOK, "", ""},
-		"with none":     {Unencrypted(), http.StatusOK, "", ""},
-		"existing":      {Keys{}, http.StatusOK, existing, ""},
-		"upload only":   {Keys{}, http.StatusForbidden, "", ""},
-		"listing fails": {Keys{}, http.StatusBadRequest, "", "list s3://backups"},
+		"new":                     {Keys{}, http.StatusOK, "", "no key is set"},
+		"with a key":              {keysOf(t, newKey(t)), http.StatusOK, "", ""},
+		"with none":               {Unencrypted(), http.StatusOK, "", ""},
+		"existing":                {Keys{}, http.StatusOK, existing, ""},
+		"upload only":             {Keys{}, http.StatusForbidden, "", `"none"`},
+		"upload only, with none":  {Unencrypted(), http.StatusForbidden, "", ""},
+		"upload only, with a key": {keysOf(t, newKey(t)), http.StatusForbidden, "", ""},
+		"listing fails":           {Keys{}, http.StatusBadRequest, "", "list s3://backups"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			serveS3(t, func(w http.ResponseWriter, r *http.Request) {

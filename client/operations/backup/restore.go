@@ -473,6 +473,14 @@ func (r *restore) beginRetainedMap(ctx context.Context, mapName string, minRevis
 
 // commit makes the restore visible. The existing map goes first so that restored users never see an empty default map.
 func (r *restore) commit(ctx context.Context) error {
+	// The registry keeps the cluster's value of this setting. It comes first, so that no restored user can send an offer.
+	if r.metadata != nil && r.metadata.Settings.OffersDisabled {
+		patch := map[string]bool{"offers_disabled": true}
+		if err := r.Request(ctx, http.MethodPatch, wire.PathConfig, patch, new(struct{})); err != nil {
+			return nothingRestored(fmt.Errorf("set offers-disabled: %w", err))
+		}
+	}
+
 	if s := r.visible; s != nil {
 		s.emptyLiveCaches(ctx)
 		err := s.step(ctx, kv.StepSwap)

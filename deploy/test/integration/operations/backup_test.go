@@ -50,7 +50,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		c.Admin.CreateMap("locks")
 		c.Admin.CreateMap("orders")
 		ann = c.Admin.AddUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
-		c.Admin.MustSend(http.MethodPatch, wire.PathConfig, `{"request_timeout":"7s"}`)
+		c.Admin.MustSend(http.MethodPatch, wire.PathConfig, `{"request_timeout":"7s","offers_disabled":true}`)
 		bc.Do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
 		want["default"], want["orders"] = bc.Fill("default", "a"), bc.Fill("orders", "b")
 		bc.Do("locks", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
@@ -83,6 +83,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		require.Empty(t, bc.State("locks"))
 		require.Equal(t, protocol.Duration(7*time.Second), c.HTTP.Cluster().Settings.RequestTimeout)
+		require.True(t, c.HTTP.Cluster().Settings.OffersDisabled)
 
 		c.Monitors.LoseRegistry()
 		c.Admin.MustRebuild("", false)
