@@ -91,7 +91,16 @@ func (p *session) listedFiles(ctx context.Context) (files []string, _ error) {
 
 // startedFiles returns the files with which the service's container was created, or none if they are among defaults.
 func (p *session) startedFiles(ctx context.Context, defaults [][]string, hasList bool) ([]string, error) {
-	byProject := p.filesByProject(ctx)
+	containers := p.serviceContainers(ctx)
+	byProject := p.filesByProject(containers)
+
+	// Compose takes the directory of the first -f for the project's, so such a container may well have been started here.
+	if i := slices.IndexFunc(containers, p.isInSubdirectory); i >= 0 && !hasList {
+		return nil, host.Reject("a container of service %s was started with %s, so its project may not read this "+
+			"directory's override: set COMPOSE_FILE to the files with which you start the project that should use the proxy",
+			p.Compose.Service, containers[i].Files)
+	}
+
 	hasOwnFiles := func(files []string) bool {
 		return !slices.ContainsFunc(defaults, func(list []string) bool { return slices.Equal(list, files) })
 	}
@@ -116,8 +125,8 @@ func (p *session) startedFiles(ctx context.Context, defaults [][]string, hasList
 		"set COMPOSE_PROJECT_NAME and COMPOSE_FILE to the -p and -f of the project that should use the proxy", names)
 }
 
-// filesByProject returns the files of the service's latest container in each project that was started in this directory.
-func (p *session) filesByProject(ctx context.Context) map[string][]string {
+// serviceContainers returns the service's containers in all projects, latest first.
+func (p *session) serviceContainers(ctx context.Context) (containers []composeContainer) {
 	stdout, stderr, err := p.Compose.Run(ctx, "", "ps", "--all", "--format", containerFormat,
 		"--filter", "label=com.docker.compose.service="+p.Compose.Service, "--filter", "label=com.docker.compose.oneoff=False")
 	if err != nil { // A machine that is still being prepared needs no Docker engine.
@@ -125,10 +134,20 @@ func (p *session) filesByProject(ctx context.Context) map[string][]string {
 		return nil
 	}
 
-	byProject := map[string][]string{}
-	for line := range strings.Lines(stdout) { // The latest comes first.
+	for line := range strings.Lines(stdout) {
 		var c composeContainer
-		if json.Unmarshal([]byte(line), &c) != nil || c.Files == "" || byProject[c.Project] != nil || !p.isProjectDir(c.Dir) {
+		if json.Unmarshal([]byte(line), &c) == nil && c.Files != "" {
+			containers = append(containers, c)
+		}
+	}
+	return containers
+}
+
+// filesByProject returns the files of the latest container in each project whose directory is this one.
+func (p *session) filesByProject(containers []composeContainer) map[string][]string {
+	byProject := map[string][]string{}
+	for _, c := range containers {
+		if byProject[c.Project] != nil || !p.isProjectDir(c.Dir) {
 			continue
 		}
 		for file := range strings.SplitSeq(c.Files, ",") {
@@ -165,6 +184,11 @@ func (p *session) projectPath(file string) string {
 		}
 	}
 	return file
+}
+
+// isInSubdirectory reports whether the directory of a container's project is below this one.
+func (p *session) isInSubdirectory(c composeContainer) bool {
+	return !p.isProjectDir(c.Dir) && strings.HasPrefix(p.projectPath(c.Dir), strings.TrimSuffix(p.Compose.Dir, "/")+"/")
 }
 
 func (p *session) isProjectDir(name string) bool {

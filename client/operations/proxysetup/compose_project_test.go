@@ -89,26 +89,31 @@ func TestRealCompose_AppendsToLastFile(t *testing.T) {
 	live := container("srv", "/srv", "/srv/compose.yaml,/srv/live.yaml")
 	plain := container("srv", "/srv", "/srv/compose.yaml")
 	staging := container("staging", "/srv", "/srv/compose.yaml,/srv/test.yaml")
+	below := container("deploy", "/srv/deploy", "/srv/deploy/live.yaml")
 
 	for name, c := range map[string]struct {
 		main, env, ps, override string
 		want, failure           string // want lists the files that get the relay
 	}{
-		"default":           {ps: plain, want: override},
-		"with override":     {ps: container("srv", "/srv", "/srv/compose.yaml,/srv/"+override), override: settings, want: override},
-		"override skipped":  {ps: plain, override: settings, want: "compose.yaml"},
-		"variable":          {env: "LAST=live\nexport COMPOSE_FILE=\"compose.yaml:${LAST}.yaml\"", want: "live.yaml"},
-		"only main listed":  {env: "COMPOSE_FILE=compose.yaml", ps: plain, want: "compose.yaml"},
-		"separator":         {env: "COMPOSE_PATH_SEPARATOR=,\nCOMPOSE_FILE=compose.yaml,live.yaml", want: "live.yaml"},
-		"label":             {ps: live, want: "live.yaml"},
-		"no default file":   {main: "base.yaml", ps: container("shop", "/srv", "/srv/base.yaml,/srv/live.yaml"), want: "live.yaml"},
-		"through a link":    {ps: strings.ReplaceAll(live, "/srv", "/current"), want: "live.yaml"},
-		"both differ":       {env: "COMPOSE_FILE=compose.yaml:test.yaml", ps: live, want: "live.yaml test.yaml"},
-		"another directory": {ps: strings.ReplaceAll(live, "/srv", "/bin"), want: override},
-		"beside staging":    {ps: staging + live, want: "live.yaml"},
-		"only staging runs": {env: "COMPOSE_FILE=compose.yaml:live.yaml", ps: staging, want: "live.yaml"},
-		"unknown project":   {ps: staging, failure: "set COMPOSE_PROJECT_NAME"},
-		"missing file":      {ps: container("srv", "/srv", "/srv/compose.yaml,-"), failure: "does not exist"},
+		"default":                      {ps: plain, want: override},
+		"with override":                {ps: container("srv", "/srv", "/srv/compose.yaml,/srv/"+override), override: settings, want: override},
+		"override skipped":             {ps: plain, override: settings, want: "compose.yaml"},
+		"variable":                     {env: "LAST=live\nexport COMPOSE_FILE=\"compose.yaml:${LAST}.yaml\"", want: "live.yaml"},
+		"only main listed":             {env: "COMPOSE_FILE=compose.yaml", ps: plain, want: "compose.yaml"},
+		"separator":                    {env: "COMPOSE_PATH_SEPARATOR=,\nCOMPOSE_FILE=compose.yaml,live.yaml", want: "live.yaml"},
+		"label":                        {ps: live, want: "live.yaml"},
+		"no default file":              {main: "base.yaml", ps: container("shop", "/srv", "/srv/base.yaml,/srv/live.yaml"), want: "live.yaml"},
+		"through a link":               {ps: strings.ReplaceAll(live, "/srv", "/current"), want: "live.yaml"},
+		"both differ":                  {env: "COMPOSE_FILE=compose.yaml:test.yaml", ps: live, want: "live.yaml test.yaml"},
+		"another directory":            {ps: strings.ReplaceAll(live, "/srv", "/bin"), want: override},
+		"beside staging":               {ps: staging + live, want: "live.yaml"},
+		"only staging runs":            {env: "COMPOSE_FILE=compose.yaml:live.yaml", ps: staging, want: "live.yaml"},
+		"unknown project":              {ps: staging, failure: "set COMPOSE_PROJECT_NAME"},
+		"subdirectory":                 {ps: below, failure: "set COMPOSE_FILE"},
+		"subdirectory, through a link": {ps: plain + strings.ReplaceAll(below, "/srv", "/current"), failure: "set COMPOSE_FILE"},
+		"subdirectory, but listed":     {env: "COMPOSE_FILE=compose.yaml:live.yaml", ps: below, want: "live.yaml"},
+		"similar name":                 {ps: strings.ReplaceAll(live, "/srv", "/srv2"), want: override},
+		"missing file":                 {ps: container("srv", "/srv", "/srv/compose.yaml,-"), failure: "does not exist"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newRealComposeHost(t, map[string]string{
