@@ -28,7 +28,8 @@ func TestUpdate_StoresValueOfEachFormat(t *testing.T) {
 		{input: "# it's: x\na=http://host/#top", value: "http://host/#top"},
 		{input: `a="Bob"`, value: `"Bob"`, note: "--format env"},
 		{input: "a=1 # one", value: "1 # one", note: "--format env"},
-		{input: "a=1\nexport b=2", value: "1", note: "line 2 looks like dotenv"},
+		{flags: "--format lines", input: "a=1\nexport b=2", value: "1"},
+		{input: "a=export b=2\nexport=3", value: "export b=2"},
 		{input: `a=http\://x`, value: `http\://x`, note: "--format properties"},
 		{flags: "--format lines", input: `a="Bob"`, value: `"Bob"`},
 		{flags: "--format env", input: `export a="Bob" # name`, value: "Bob"},
@@ -55,6 +56,7 @@ func TestInput_ErrorNamesRemedy(t *testing.T) {
 
 	for _, c := range []struct{ line, input, want string }{
 		{"-update -file -", `{"a": {"b": 1}}`, "put KEY < FILE"},
+		{"-update -file -", "a=1\n\n export b=2", `line 3: "export" would become part of the key: pass --format env`},
 		{"-update -file -", `{"a": [1]}`, "put KEY < FILE"},
 		{"-update -file -", `[1, 2]`, "put KEY < FILE"},
 		{"-update -file -", "# shop\ndb:\n  port: 1\n", "put KEY < FILE"},

@@ -34,8 +34,8 @@ func (c *updateCommand) Spec() framework.Spec {
 		Short: "Set the keys in a file atomically, and print the map",
 		Long: `
 
-Files named *.json, *.env, .env* and *.properties are parsed as such, without
-expanding variables. JSON is also detected by content: a flat object (null
+Files named *.json, *.env, *.env.*, .env* and *.properties are parsed as such,
+without expanding variables. JSON is also detected by content: a flat object (null
 deletes a key), or the output of etcdctl get -w json or consul kv export. Unless
 --format is given, *.csv is rejected, and other files have literal key=value lines.
 The limit is 8 MiB, or 4 MiB for a JSON object.`,

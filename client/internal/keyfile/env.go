@@ -25,6 +25,10 @@ var (
 var errAmbiguousEnv = errors.New(`expected KEY=value; quote values that contain #, \ or quotes: ` +
 	`KEY='p#1' or KEY="it's". In double quotes, only \n, \r, \t, \" and \\ are escapes`)
 
+// errEnvReference rejects ${NAME}, which applications expand. A bare $ is accepted, because passwords and hashes have it.
+var errEnvReference = errors.New("variables are not expanded: " +
+	"replace ${NAME} with its value, or put the value in single quotes to store it literally")
+
 // readEnv parses a *.env file.
 func readEnv(p *pairs, data []byte) error {
 	text := strings.ReplaceAll(string(data), "\r\n", "\n")
@@ -60,6 +64,8 @@ func firstEnvEntry(text string) (key, value string, length int, err error) {
 		return "", "", 0, fmt.Errorf("key %q may have only letters, digits and _./-: correct it, or use JSON", truncate(key))
 	case envControl.MatchString(value):
 		return "", "", 0, errors.New("the value has a control character: remove it, or use JSON")
+	case !strings.HasPrefix(value, `'`) && strings.Contains(value, "${"):
+		return "", "", 0, errEnvReference
 	case strings.HasPrefix(value, `"`):
 		value = envUnescaper.Replace(value[1 : len(value)-1])
 	case strings.HasPrefix(value, `'`):

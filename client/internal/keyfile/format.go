@@ -61,7 +61,7 @@ func detect(name string, data []byte) (Format, error) {
 		return JSON, nil
 	case strings.HasSuffix(base, ".properties"):
 		return Properties, nil
-	case strings.HasSuffix(base, ".env"), strings.HasPrefix(base, ".env"):
+	case strings.HasSuffix(base, ".env"), strings.HasPrefix(base, ".env"), strings.Contains(base, ".env."):
 		return Env, nil
 	}
 	return Lines, nil
