@@ -1,5 +1,6 @@
 // Package envfile reads the settings files of the package's units, such as node.env. They have the format of systemd's
-// EnvironmentFile, except that a line may begin with "export", as in a shell. [Prepare] translates them for systemd.
+// EnvironmentFile, except that a line may begin with "export" and end in a comment, as in a shell. [Prepare] translates
+// them for systemd.
 //
 // The package may import problem and the rest of sys.
 package envfile
@@ -16,7 +17,7 @@ import (
 // Entry is an assignment, or another line that is neither blank nor a comment.
 type Entry struct {
 	Name  string // empty if the entry sets nothing
-	Value string // without its outer quotes and its line continuations
+	Value string // without its quotes and its line continuations
 	// IsCertain is false if the value has escapes or partial quotes, because systemd's versions differ in how they read those.
 	IsCertain  bool
 	IsExported bool
@@ -31,17 +32,20 @@ type Entry struct {
 }
 
 var (
-	// assignment matches the lines of one assignment. A quoted or escaped value can span several.
+	// assignment matches the lines of one assignment. For systemd, a value is any number of quoted parts, and then a part in
+	// which quotes are ordinary characters. Each can span several lines.
 	assignment = regexp.MustCompile(`^[ \t]*(export[ \t]+)?([A-Za-z_]\w*)[ \t]*=[ \t]*` +
-		`((?:` + quoted + `|(?s:\\.|[^\n\\])*).*)\n?`)
+		`(((?:(?:` + quoted + `)[ \t]*)*)((?s:\\.|[^\n\\])*.*))\n?`)
 	// noEffect matches a blank line, a comment, or the export of variables that other lines set.
 	noEffect = regexp.MustCompile(`^[ \t]*([#;].*|export([ \t]+\w+)+[ \t]*)?(\n|$)`)
 
 	// plainValue matches a value without escapes or partial quotes.
-	plainValue  = regexp.MustCompile(`^(?:'[^']*'|"[^"\\]*"|[^'"\\]*)$`)
-	quotedValue = regexp.MustCompile(`^(?:` + quoted + `)`)
+	plainValue = regexp.MustCompile(`^(?:'[^']*'|"[^"\\]*"|[^'"\\]*)$`)
+	quotedPart = regexp.MustCompile(quoted)
 	// commentedValue matches a value that a shell would end at a comment.
-	commentedValue = regexp.MustCompile(`^(?:#\s|(?:` + quoted + `|[^'"].*)\s#)`)
+	commentedValue = regexp.MustCompile(`^(?:#\s|(?:` + quoted + `|[^'"](?s:.*))\s+#)`)
+	// plainComment matches those of them in which it is certain where the value ends.
+	plainComment = regexp.MustCompile(`^(?:#\s.*|(` + quoted + `|[^'"\\]+?)\s+#.*)$`)
 	// shellValue matches a value that means the same to a shell and to systemd, and any comment after it.
 	shellValue = regexp.MustCompile(`^('[^']*'|"[^"\\$\x60]*"|(?:[^\s'"\\$\x60;&|<>()~#][^\s'"\\$\x60;&|<>()]*)?)(?:\s+#.*)?$`)
 )
@@ -102,25 +106,38 @@ func firstEntry(text string) (_ Entry, length int) {
 	}
 
 	e := Entry{Name: match[2], IsExported: match[1] != "", written: match[3]}
-	switch inShell := shellValue.FindStringSubmatch(strings.TrimSpace(e.written)); {
+	inShell := shellValue.FindStringSubmatch(strings.TrimSpace(e.written))
+	beforeComment := plainComment.FindStringSubmatch(e.written)
+	switch unquotedPart := match[5]; {
 	case !utf8.ValidString(e.written):
 		e = Entry{Fault: textfile.ErrNotUTF8}
 	case strings.Contains(e.written, "\x00"):
 		e = Entry{Fault: textfile.ErrNUL}
-	case strings.IndexAny(e.written, `'"`) == 0 && !quotedValue.MatchString(e.written):
+	case strings.IndexAny(unquotedPart, `'"`) == 0:
 		e = Entry{Fault: errors.New("the closing quote is missing")}
 	case e.IsExported && inShell == nil:
 		e = Entry{Fault: errors.New("only a shell could evaluate this: write one literal value, in single quotes")}
 	case e.IsExported:
 		e.written = inShell[1]
+	case beforeComment != nil:
+		e.written = beforeComment[1]
 	case commentedValue.MatchString(e.written):
 		e.Fault = errors.New("the comment is part of the value: move it to a line of its own, or quote the value")
 	}
 
 	e.IsCertain = plainValue.MatchString(strings.TrimSpace(e.written))
-	e.Value = strings.TrimSpace(strings.ReplaceAll(e.written, "\\\n", ""))
-	if n := len(e.Value); n >= 2 && e.Value[0] == e.Value[n-1] && (e.Value[0] == '"' || e.Value[0] == '\'') {
-		e.Value = e.Value[1 : n-1]
-	}
+	e.Value = unquote(e.written)
 	return e, len(match[0])
+}
+
+// unquote joins the parts of a value, and removes its line continuations. It keeps other escapes.
+func unquote(written string) string {
+	match := assignment.FindStringSubmatch("NAME=" + written)
+
+	var value strings.Builder
+	for _, part := range quotedPart.FindAllString(match[4], -1) {
+		value.WriteString(part[1 : len(part)-1])
+	}
+	value.WriteString(strings.TrimRight(match[5], " \t"))
+	return strings.ReplaceAll(value.String(), "\\\n", "")
 }

@@ -27,7 +27,9 @@ ALSO_INNER=b
 PARTIAL="a"b
 ESCAPED=1
 ESCAPED="a\"b"
-PLAIN=2 # no comment
+PLAIN=2 # a comment
+JOINED="--a=1" \
+  "--b=2"
 export EXPORTED="a b" # a comment
 EMPTY=
 `))))
@@ -39,10 +41,12 @@ EMPTY=
 	}
 
 	require.Equal(t, map[string]string{
-		"PLAIN": "2 # no comment", "SPACED": "a b", "SINGLE": `say "a\n"`, "DOUBLE": "it's", "LINES": "a\nINNER=b", "EMPTY": "",
+		"PLAIN": "2", "SPACED": "a b", "SINGLE": `say "a\n"`, "DOUBLE": "it's", "LINES": "a\nINNER=b", "EMPTY": "",
 		"EXPORTED": "a b",
 	}, certain)
 	require.Equal(t, "aALSO_INNER=b", variables["CONTINUED"].Value)
+	require.Equal(t, `--a=1  "--b=2"`, variables["JOINED"].Value)
+	require.Equal(t, "ab", variables["PARTIAL"].Value)
 }
 
 const file = "/etc/understudy/backup.env"
@@ -76,17 +80,21 @@ func TestPrepare_TranslatesUsableLines(t *testing.T) {
 	require.NoError(t, err)
 
 	for text, want := range map[string]string{
-		"":                                 "",
-		"export A=1":                       "A=1\n",
-		" export\tA='$x #' # why\n":        "A='$x #'\n",
-		"export A=p#1\nexport B=\n":        "A=p#1\nB=\n",
-		"A=1\nexport A\nexport A=2\n":      "A=1\nA=2\n",
-		"A=$x\nB=\"a\\\"\nb\"\nC='#'\n":    "A=$x\nB=\"a\\\"\nb\"\nC='#'\n",
-		"A=\"a # b\"\nhttps_proxy=p\n":     "A=\"a # b\"\nhttps_proxy=p\n",
-		"\ufeffA=1\r\n; old\r\nB=2\rC=3\r": "A=1\nB=2\nC=3\n",
-		"# Schl\xfcssel\\\nA=1\n":          "A=1\n",
-		"A=a\\\n\nB=b\\ \nC=1\n":           "A=a\\\n\nB=b\\ \nC=1\n",
-		utf16:                              "A=ö\n",
+		"":                                     "",
+		"export A=1":                           "A=1\n",
+		" export\tA='$x #' # why\n":            "A='$x #'\n",
+		"export A=p#1\nexport B=\n":            "A=p#1\nB=\n",
+		"A=1\nexport A\nexport A=2\n":          "A=1\nA=2\n",
+		"A=$x\nB=\"a\\\"\nb\"\nC='#'\n":        "A=$x\nB=\"a\\\"\nb\"\nC='#'\n",
+		"A=\"a # b\"\nhttps_proxy=p\n":         "A=\"a # b\"\nhttps_proxy=p\n",
+		"\ufeffA=1\r\n; old\r\nB=2\rC=3\r":     "A=1\nB=2\nC=3\n",
+		"# Schl\xfcssel\\\nA=1\n":              "A=1\n",
+		"A=a\\\n\nB=b\\ \nC=1\n":               "A=a\\\n\nB=b\\ \nC=1\n",
+		"A=\"a\" \\\n \"b\"\nB=1\n":            "A=\"a\" \\\n \"b\"\nB=1\n",
+		"A='a' \"b\nC=c\"\nB=1\n":              "A='a' \"b\nC=c\"\nB=1\n",
+		"A=s3://b/shop  # it's # live\n":       "A=s3://b/shop\n",
+		"A=\"a # b\" # c\nB= # none\nC=#fff\n": "A=\"a # b\"\nB=\nC=#fff\n",
+		utf16:                                  "A=ö\n",
 	} {
 		got, lines := prepare(t, systemd.Root(t.TempDir()), text)
 		require.Equal(t, want, got, "%q", text)
@@ -96,23 +104,25 @@ func TestPrepare_TranslatesUsableLines(t *testing.T) {
 
 func TestPrepare_NamesUnusableLines(t *testing.T) {
 	for line, isKept := range map[string]bool{
-		"hunter2":                      false,
-		"A: hunter2":                   false,
-		"EXPORT A=hunter2":             false,
-		"GRÖSSE=1":                     false,
-		"A='hunter2":                   false,
-		"A=hunter2\xf6":                false,
-		"A=\x00":                       false,
-		"export PATH=$PATH:/opt":       false,
-		"export A=\"$(cat hunter2)\"":  false,
-		"export A=~/key":               false,
-		"export A=1 B=hunter2":         false,
-		"export A=invalid":             false,
-		"export understudy_name=a":     false,
-		"A=invalid":                    true,
-		"Aws_Region=a":                 true,
-		"A=s3://backups/shop # prod":   true,
-		"A=\"hunter2\" # the password": true,
+		"hunter2":                     false,
+		"A: hunter2":                  false,
+		"EXPORT A=hunter2":            false,
+		"GRÖSSE=1":                    false,
+		"A='hunter2":                  false,
+		"A=hunter2\xf6":               false,
+		"A=\x00":                      false,
+		"export PATH=$PATH:/opt":      false,
+		"export A=\"$(cat hunter2)\"": false,
+		"export A=~/key":              false,
+		"export A=1 B=hunter2":        false,
+		"export A=invalid":            false,
+		"export understudy_name=a":    false,
+		"A=invalid":                   true,
+		"Aws_Region=a":                true,
+		"A=--a 'hunter2 #1'":          true,
+		"A=hunter2\\ #1":              true,
+		"A=1 # hunter2\\\nB=2":        true,
+		"A='a' 'hunter2":              false,
 	} {
 		want := "FIRST=1\nLAST=1\n"
 		if isKept {
