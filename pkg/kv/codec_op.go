@@ -120,7 +120,7 @@ func appendOp(b []byte, op *Op, previousKey string) []byte {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(op.Limit)), uint64(op.At))
 	case OpTxn:
 		b = AppendBranches(b, op.Txn)
-	case OpCompact:
+	case OpCompact, OpAdvance:
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(op.At)), uint64(op.Limit))
 		b = append(b, bitIf(op.Auto, 1))
 	case OpDelete, OpGrant, OpRevoke:
@@ -172,7 +172,7 @@ func (d *Decoder) op(previousKey string, depth int) (op Op) {
 			op.Txn = new(Txn)
 			d.branches(op.Txn, depth+1)
 		}
-	case OpCompact:
+	case OpCompact, OpAdvance:
 		op.At, op.Limit, op.Auto = Revision(d.Uvarint()), d.limit(), d.Byte() == 1
 	case OpDelete, OpGrant, OpRevoke:
 	default:

@@ -86,7 +86,7 @@ func (h *hasher) op(op *Op) {
 		h.numbers(uint64(op.Limit), uint64(op.At), 0)
 	case OpTxn:
 		h.txn(op.Txn)
-	case OpCompact:
+	case OpCompact, OpAdvance:
 		h.numbers(uint64(op.At), uint64(op.Limit), uint64(bitIf(op.Auto, 1)))
 	case OpDelete, OpGrant, OpRevoke:
 	}

@@ -209,7 +209,7 @@ func (d *dueSearch) op(op *kv.Op) bool {
 		return d.search(op.Key, op.End)
 	case kv.OpTxn:
 		return d.txn(op.Txn)
-	case kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore, kv.OpCall:
+	case kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpAdvance, kv.OpRestore, kv.OpCall:
 	}
 	return true
 }

@@ -175,7 +175,7 @@ func (s *state) estimateSteps(t *kv.Txn, meter *Meter) (steps int64) {
 				steps += s.searchSteps(key) + changeSteps
 				return meter.Pace(1)
 			})
-		case kv.OpCompact:
+		case kv.OpCompact, kv.OpAdvance:
 			steps += s.history.compactionSteps(op.At)
 		case kv.OpRestore:
 			steps += int64(len(op.Value) / itemSteps) // The entries are not parsed yet and may be small.

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
 )
 
@@ -56,6 +57,14 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 		return 0
 	}
 	return e.latest.NextCompaction(target)
+}
+
+// mustDiscardLatestChanges reports whether only the latest revision is left in the history, is too old, and has previous
+// values. An ordinary compaction retains that revision, so what a map's last write deleted would stay in every snapshot.
+func (e *primaryEpoch) mustDiscardLatestChanges() bool {
+	from, _ := e.latest.History()
+	return e.compactTo == e.latest.Revision() && from == e.compactTo &&
+		e.opts.Level() >= protocol.LevelApplications && e.latest.HasPreviousValues()
 }
 
 // watcherGrace delays the compaction of a revision that dominates the history, such as a flush.

@@ -477,6 +477,8 @@ func (e *primaryEpoch) housekeeping() (writes []*write) {
 	}
 	if at := e.compactionTarget(time.Now()); at > 0 {
 		add(kv.Op{Kind: kv.OpCompact, At: at, Auto: true})
+	} else if e.mustDiscardLatestChanges() {
+		add(kv.Op{Kind: kv.OpAdvance, At: e.latest.Revision() + 1, Auto: true})
 	}
 	return writes
 }
@@ -493,7 +495,7 @@ func (e *primaryEpoch) housekeepingTimer() <-chan time.Time {
 	}
 
 	stage, _, _ := e.latest.Stage()
-	if from, _ := e.latest.History(); from == e.latest.Revision() && stage.ID == 0 {
+	if from, _ := e.latest.History(); from == e.latest.Revision() && stage.ID == 0 && !e.latest.HasPreviousValues() {
 		return nil
 	}
 	return time.After(revisionSampleInterval)

@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/store"
 	"understudy.example/pkg/sys/disk"
 )
 
@@ -71,6 +73,31 @@ func TestRewrite_RemovesDeletedValueAndThenRests(t *testing.T) {
 		time.Sleep(2 * interval)
 		require.Equal(t, steps, a.mem.Steps()+b.mem.Steps(), "an unchanged map was rewritten")
 		f.registry.waitInSync("a", "b")
+	})
+}
+
+func TestRewrite_RemovesValueThatLastWriteDeleted(t *testing.T) {
+	const interval = time.Minute
+	withRewrites(t, interval, func(t *testing.T, f *fixture, a, b *member) {
+		a.write("token", deletedValue)
+		require.NoError(t, (<-a.sendAsync(del("token"))).err)
+		deleted := a.state().Revision()
+
+		byClient := kv.Op{Kind: kv.OpAdvance, At: deleted + 1}
+		require.Equal(t, problem.BadRequest, problem.CodeOf((<-a.sendAsync(&kv.Txn{Then: []kv.Op{byClient}})).err))
+
+		time.Sleep(store.HistoryRetention - time.Second)
+		require.Equal(t, deleted, a.state().Revision(), "the deletion can no longer be undone")
+
+		time.Sleep(3*revisionSampleInterval + 2*interval)
+		require.False(t, storesDeletedValue(a, "/"))
+		require.False(t, storesDeletedValue(b, "/"))
+
+		b.crash()
+		b.start()
+		f.registry.waitInSync("a", "b")
+		require.Equal(t, deleted+1, a.state().Revision())
+		require.Equal(t, deleted+1, b.state().Revision())
 	})
 }
 
