@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/proxyreports"
 	"understudy.example/pkg/transport/httpx"
 	"understudy.example/pkg/transport/wire"
 )
@@ -91,6 +92,7 @@ func route(process daemon.Options, o apiOptions) *endpoint.Router {
 		Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"),
 		Metrics: echoHandler("metrics"), Data: echoHandler("data"),
 	})
+	o.Proxies = new(proxyreports.Store)
 	o.Admin, o.Requests = admin.Index(), newRequestTotals(func() []wire.MonitorReport { return nil })
 	o.AddGrowth = func(wire.Cluster) {}
 	addRoutes(r, o)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -16,6 +17,7 @@ import (
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
 
@@ -28,16 +30,28 @@ const (
 
 // logHealth logs the web UI's summary while the cluster is unhealthy, until ctx is done. A process is expected to be
 // missing briefly after a start or stop, so no other code warns about it. logHealth provides the warning if it does not
-// come back. It also records the outages of proxies, because building the status twice is costly with many maps.
+// come back. It also records outages, because building the status twice is costly with many maps.
 func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
 	var unhealthy daemon.FaultLog
+	wasSilent := map[time.Time]bool{} // by the time of the last report
 	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
 		if leader := m.store.LeaderName(); leader != name && leader != "" {
 			unhealthy.Clear() // The leader logs it, and has the more accurate status.
 			continue
 		}
 		status := m.coordinator.Cluster()
-		m.recordProxyEvents(ctx, status.Nodes, log)
+		status.Proxies, status.StaleProxies = m.proxyReports.List(status, m.users)
+
+		// If this monitor was suspended or partitioned, all reports are late, so a proxy must be silent in two rounds.
+		stale := status.StaleProxies
+		status.StaleProxies = slices.DeleteFunc(slices.Clone(stale), func(p wire.ProxyActivity) bool {
+			return !wasSilent[p.LastReport]
+		})
+		clear(wasSilent)
+		for _, p := range stale {
+			wasSilent[p.LastReport] = true
+		}
+		m.recordOutages(ctx, status, log)
 
 		switch v := uiserver.NewStatus(name, status, uiserver.AllPermissions()); {
 		case ctx.Err() != nil: // A stopped coordinator returns an empty status.

@@ -1,62 +1,74 @@
 package server
 
 import (
-	"context"
+	"slices"
 	"time"
-
-	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/transport/wire"
 )
 
-// maxHourlyProxyOutages limits the outages that are recorded. Flapping proxies would otherwise soon displace the failovers
-// from the history.
-const maxHourlyProxyOutages = 30
+// The outages that are recorded per hour. Flapping proxies would otherwise soon displace the failovers from the history.
+// Silent proxies have a limit of their own, because any user can forge their reports.
+const (
+	maxHourlyProxyOutages  = 30
+	maxHourlyProxySilences = 5
+)
 
-// recordProxyEvents adds the outages of installed proxies to the history. It does nothing unless this monitor is the leader.
-func (m *monitor) recordProxyEvents(ctx context.Context, nodes []wire.NodeStatus, log zerolog.Logger) {
-	if !m.store.IsLeader() {
-		return
-	}
-
-	for _, event := range proxyEvents(nodes, m.store.State().History, time.Now()) {
-		if _, err := m.store.Apply(ctx, registry.Command{RecordEvent: &event}); err != nil {
-			log.Debug().Err(err).Msg("failed to record a proxy's event") // The next call retries.
-			return
-		}
-	}
-}
+// notReporting stands for the state of a proxy in [wire.Cluster.StaleProxies].
+const notReporting = "not reporting"
 
 // proxyEvents returns an event for each proxy whose outage has begun or ended since its last event. The history is the only
 // state, so a new leader neither repeats an outage nor misses its end.
-func proxyEvents(nodes []wire.NodeStatus, history []registry.HistoryEvent, now time.Time) (events []registry.HistoryEvent) {
-	type proxy struct{ node, name string }
+func proxyEvents(c wire.Cluster, history []registry.HistoryEvent, now time.Time) (events []registry.HistoryEvent) {
+	type proxy struct{ machine, name string }
 	wasDown := map[proxy]bool{}
-	recentOutages := 0
+	recent := map[bool]int{} // by whether the proxy was only silent
 	for _, e := range history {
 		if e.Kind == registry.KindProxyDown || e.Kind == registry.KindProxyRecovered {
 			wasDown[proxy{e.Node, e.Subject}] = e.Kind == registry.KindProxyDown
 		}
 		if e.Kind == registry.KindProxyDown && now.Sub(e.At) < time.Hour {
-			recentOutages++
+			recent[slices.Contains(e.Values, notReporting)]++
 		}
 	}
 
-	for _, n := range nodes {
-		for _, p := range n.Proxies {
-			isServing := p.State == wire.ProxyServing || p.State == wire.ProxyDisabled
+	serves := func(p proxy) {
+		if wasDown[p] {
+			wasDown[p] = false
+			events = append(events, registry.HistoryEvent{Kind: registry.KindProxyRecovered, Node: p.machine, Subject: p.name})
+		}
+	}
+	fails := func(p proxy, state string, limit int) {
+		if isSilent := state == notReporting; !wasDown[p] && recent[isSilent] < limit {
+			wasDown[p] = true
+			recent[isSilent]++
+			events = append(events, registry.HistoryEvent{
+				Kind: registry.KindProxyDown, Node: p.machine, Subject: p.name, Values: []string{state},
+			})
+		}
+	}
 
-			switch isRecorded := wasDown[proxy{n.Name, p.Name}]; {
-			case isServing && isRecorded:
-				events = append(events, registry.HistoryEvent{Kind: registry.KindProxyRecovered, Node: n.Name, Subject: p.Name})
-			case !isServing && diagnose.IsProxyDown(n, p) && !isRecorded && recentOutages < maxHourlyProxyOutages:
-				events = append(events, registry.HistoryEvent{
-					Kind: registry.KindProxyDown, Node: n.Name, Subject: p.Name, Values: []string{string(p.State)},
-				})
-				recentOutages++
+	for _, n := range c.Nodes {
+		for _, p := range n.Proxies {
+			if p.State == wire.ProxyServing || p.State == wire.ProxyDisabled {
+				serves(proxy{n.Name, p.Name})
+			} else if diagnose.IsProxyDown(n, p) {
+				fails(proxy{n.Name, p.Name}, string(p.State), maxHourlyProxyOutages)
 			}
+		}
+	}
+
+	// Containers behind NAT can share a label. It counts as silent while any of them is, or the events would alternate.
+	isSilent := map[proxy]bool{}
+	for _, p := range c.StaleProxies {
+		isSilent[proxy{p.Host, p.Label()}] = true
+		fails(proxy{p.Host, p.Label()}, notReporting, maxHourlyProxySilences)
+	}
+	for _, p := range c.Proxies {
+		if id := (proxy{p.Host, p.Label()}); p.Node == "" && !isSilent[id] {
+			serves(id)
 		}
 	}
 	return events

@@ -24,7 +24,7 @@ func (h *proxyHistory) observe(state wire.ProxyState) (message string) {
 		{Name: "app1", Maintenance: h.inMaintenance, Proxies: []wire.ProxyStatus{{Name: "shop", State: state}}},
 		{Name: "app2", Proxies: []wire.ProxyStatus{{Name: "shop", State: wire.ProxyServing}}},
 	}
-	for _, e := range proxyEvents(nodes, h.events, h.now) {
+	for _, e := range proxyEvents(wire.Cluster{Nodes: nodes}, h.events, h.now) {
 		e.At = h.now
 		h.events = append(h.events, e)
 		message += eventlog.Describe(e).Message
@@ -74,4 +74,22 @@ func TestProxyEvents_OmitPlannedStates(t *testing.T) {
 
 	h.inMaintenance = false
 	require.Equal(t, "the proxy shop on app1 is unused", h.observe(wire.ProxyUnused))
+}
+
+func TestProxyEvents_ListSilentProxiesWithinOwnLimit(t *testing.T) {
+	var c wire.Cluster
+	for port := range uint16(maxHourlyProxySilences + 1) {
+		c.StaleProxies = append(c.StaleProxies, wire.ProxyActivity{Map: "shop", Host: "10.0.0.3", Traffic: &wire.ProxyTraffic{Port: port}})
+	}
+	c.StaleProxies[0].Access.Socket = "/run/shop.sock"
+
+	h := proxyHistory{events: proxyEvents(c, nil, time.Time{})}
+	require.Len(t, h.events, maxHourlyProxySilences)
+	require.Equal(t, "the proxy shop (/run/shop.sock) on 10.0.0.3 is not reporting", eventlog.Describe(h.events[0]).Message)
+	require.Empty(t, proxyEvents(c, h.events, h.now))
+	require.NotEmpty(t, h.observe(wire.ProxyFailing))
+
+	events := proxyEvents(wire.Cluster{Proxies: c.StaleProxies[1:2]}, h.events, h.now)
+	require.Len(t, events, 1)
+	require.Equal(t, "the proxy shop (port 1) on 10.0.0.3 is serving again", eventlog.Describe(events[0]).Message)
 }

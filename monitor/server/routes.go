@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-chi/chi/v5"
 
@@ -74,6 +75,7 @@ type apiOptions struct {
 	Raft        http.Handler  // accepts Raft connections from other monitors
 	Users       *access.Users // authorizes access to maps; nil allows everything
 	Requests    *requestTotals
+	Proxies     *proxyreports.Store
 	Admin       string             // index lines for the admin requests
 	AddGrowth   func(wire.Cluster) // completes the status
 
@@ -91,7 +93,8 @@ type api struct {
 	receiver    heartbeat.Receiver
 	addGrowth   func(wire.Cluster)
 
-	proxyReports      proxyreports.Store
+	proxyReports      *proxyreports.Store
+	startedAt         time.Time
 	onLibraryFailures func(n uint64)
 }
 
@@ -101,6 +104,8 @@ func addRoutes(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	a.onLibraryFailures = o.OnLibraryFailures
 	a.addGrowth = o.AddGrowth
+	a.proxyReports = o.Proxies
+	a.startedAt = time.Now()
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
 	r.Get(wire.PathClusterStatus, serveValue(a, a.status))
@@ -204,11 +209,21 @@ func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 	}
 	perms := uiserver.UserPermissions(r.Context(), a.users)
 	v := uiserver.NewStatus(a.Process.Name, status, perms)
+	v.Starting = time.Since(a.startedAt) < startupTime && isIncomplete(status)
 	if perms.All { // The totals cover requests to all maps.
 		v.LastHour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}
 	a.Respond(w, r, http.StatusOK, v)
+}
+
+// startupTime is how long a monitor may take to load the registry, elect a leader and hear from the nodes.
+const startupTime = 5 * time.Second
+
+// isIncomplete reports whether c lacks what a monitor learns when it starts.
+func isIncomplete(c wire.Cluster) bool {
+	isUnheard := func(n wire.NodeStatus) bool { return n.HeartbeatAgeMS < 0 && !n.Async }
+	return c.Cluster == "" || c.Leader == "" || slices.ContainsFunc(c.Nodes, isUnheard)
 }
 
 // serveLiveness is the liveness check. It always succeeds.

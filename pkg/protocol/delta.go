@@ -129,7 +129,7 @@ func (r *MapReport) equal(o *MapReport) bool {
 		r.Upstream == o.Upstream && r.Fault == o.Fault && r.Diverged == o.Diverged && slices.Equal(r.Peers, o.Peers) &&
 		r.DedupQuota == o.DedupQuota && r.MemoryFull == o.MemoryFull && r.MaxBytes == o.MaxBytes &&
 		r.CachedBytes == o.CachedBytes && r.OffersDeclined == o.OffersDeclined && r.Limit == o.Limit &&
-		r.InternalKeys == o.InternalKeys
+		r.InternalKeys == o.InternalKeys && r.ClientWrites == o.ClientWrites
 }
 
 func (c *MapConfig) id() MapID { return c.Map }

@@ -139,6 +139,8 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		b.copiedBytes += eval.CopiedBytes
 		if eval.Duplicate {
 			e.opts.Metrics.duplicates.Inc()
+		} else if !w.internal && eval.Wrote() {
+			e.records.clientWrites.Add(1)
 		}
 		b.writes = append(b.writes, evaluatedWrite{
 			request: w, err: eval.Err, outcome: eval.Outcome, revision: eval.Revision, wrote: eval.Wrote(), duplicate: eval.Duplicate,

@@ -26,6 +26,7 @@ func (r *Replica) Status() protocol.MapReport {
 	}
 	if s.Serving {
 		s.BytesWritten = r.records.writtenBytes.Load()
+		s.ClientWrites = r.records.clientWrites.Load()
 		s.BusyMS = max(r.primary.busySince.age(), r.control.busySince.age()).Milliseconds()
 	}
 	if e := r.primary.current; e != nil {

@@ -142,6 +142,15 @@ func TestWebUI_FollowsProxiesStartedByHand(t *testing.T) {
 	require.NotContains(t, b.text("#applications details"), ports["stopped"])
 	require.Empty(t, b.text("#applications-partial"))
 
+	stopped := "default (port " + ports["stopped"] + ") on 127.0.0.1"
+	b.openView("Overview")
+	b.await("#problems", "The proxy "+stopped+" has stopped reporting")
+	b.await("#problems", "Restart it on 127.0.0.1")
+	require.Contains(t, f.client("status").stdout, stopped)
+	b.openView("Events")
+	b.await("#history", stopped+" is not reporting")
+	b.openView("Applications")
+
 	require.NoError(t, f.Kill("m1"))
 	b.await("#applications-partial", "app2 cannot reach a monitor")
 	requireRows()

@@ -36,6 +36,8 @@ func TestWebUI_ListsKeysAsRedisClientsDo(t *testing.T) {
 	p := keyListPage{dataPage{f, b}, conn}
 	p.checkCounts()
 	p.checkNewKey()
+	p.checkEmptyDatabase()
+	p.checkStreamJSON()
 	p.checkRejectedNames()
 	p.checkEscapedNames()
 	p.checkEscapesRoundTrip()
@@ -114,6 +116,34 @@ func (p keyListPage) checkNewKey() {
 	p.click("Delete the key")
 	p.await("#toast", `deleted "fresh"`)
 	require.Nil(p.t, p.do("GET", "fresh"))
+}
+
+func (p keyListPage) checkEmptyDatabase() {
+	p.choose("#data-db", "9")
+	p.await("#data-empty", "This database has no keys.")
+	p.await("#data-db", "9 (empty)")
+	p.click("New key")
+	p.fill("#edit-key", "user:1")
+	p.click("Save")
+	p.await("#key-facts", "Revision")
+
+	p.fill("#data-prefix", "user:*")
+	p.await("#data-empty", "leave out the *")
+
+	p.click("Delete")
+	p.click("Delete the key")
+	p.await("#data-db", "9 (empty)")
+	require.Equal(p.t, "9", p.field("#data-db"))
+	require.Equal(p.t, 16, run[int](p.browserTab, `document.querySelector("#data-db").length`))
+}
+
+func (p keyListPage) checkStreamJSON() {
+	p.do("SELECT", 0)
+	p.do("XADD", "orders", "1-1", "data", `{"item": "a b=c"}`, "pretty", "[\n\t1\n]", "state", "new")
+	p.visit("#/keys?map=shop&db=0&key=orders")
+	p.await("#key-elements", "data={\n  \"item\": \"a b=c\"\n}\npretty=[\n  1\n]\nstate=new")
+	p.do("DEL", "orders")
+	p.do("SELECT", 3)
 }
 
 func (p keyListPage) checkRejectedNames() {

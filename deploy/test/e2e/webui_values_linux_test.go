@@ -90,6 +90,9 @@ func (p valuesPage) checkPaging() {
 
 		p.click("Previous")
 		p.await("#key-position", "101 to 200")
+		p.open(map[bool]string{true: "set", false: "list"}[key == "list"])
+		p.open(key)
+		p.await("#key-position", "101 to 200")
 		p.click("Last")
 		p.await("#key-position", "151 to 250")
 
@@ -98,10 +101,10 @@ func (p valuesPage) checkPaging() {
 		p.fill("#key-lookup", name)
 		p.await("#key-elements", "123")
 		require.Len(p.t, p.rows(), 1, key)
-	}
 
-	p.fill("#key-lookup", "")
-	p.await("#key-position", "the first 100")
+		p.fill("#key-lookup", "")
+		p.await("#key-position", "the first 100")
+	}
 	p.audit("values-page", "dark", 390)
 }
 

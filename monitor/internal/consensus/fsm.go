@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -16,13 +17,24 @@ import (
 // fsm is the replicated state machine. Raft calls ApplyBatch, Snapshot and Restore from a single goroutine, in log
 // order. Other goroutines read only the atomic fields.
 type fsm struct {
-	program  protocol.BuildInfo
-	state    atomic.Pointer[registry.Registry] // copy-on-write
-	applied  atomic.Uint64                     // log index of the last command applied by ApplyBatch
-	onChange func(registry.Registry)
-	failure  atomic.Pointer[error] // set once, before failed is closed
-	failed   chan struct{}
+	program       protocol.BuildInfo
+	state         atomic.Pointer[registry.Registry] // copy-on-write
+	applied       atomic.Uint64                     // log index of the last command applied by ApplyBatch
+	onChange      func(registry.Registry)
+	lastCommandAt time.Time
+	lastPause     atomic.Pointer[Pause]
+	failure       atomic.Pointer[error] // set once, before failed is closed
+	failed        chan struct{}
 }
+
+// minPause exceeds the minute after which a leader advances the registry generation.
+const minPause = 75 * time.Second
+
+// Pause is an interval between two commands that is too long for the monitors to have had a leader throughout.
+type Pause struct{ From, To time.Time }
+
+// LastPause returns the latest pause in the log since its snapshot, or nil.
+func (s *Store) LastPause() *Pause { return s.fsm.lastPause.Load() }
 
 // outcome is the result of a command, which Raft returns to [Store.Apply].
 type outcome struct {
@@ -58,6 +70,12 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 			changed = changed || rejection == nil
 			done++
 		}
+	}
+	for _, c := range commands {
+		if !f.lastCommandAt.IsZero() && c.At.Sub(f.lastCommandAt) >= minPause {
+			f.lastPause.Store(&Pause{From: f.lastCommandAt, To: c.At})
+		}
+		f.lastCommandAt = c.At
 	}
 	if len(commands) > 0 {
 		f.state.Store(&next)
@@ -108,6 +126,7 @@ func (f *fsm) Restore(source io.ReadCloser) error {
 		return err
 	}
 	f.state.Store(&state)
+	f.lastCommandAt = time.Time{}
 	f.onChange(state)
 	return nil
 }

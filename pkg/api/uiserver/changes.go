@@ -53,6 +53,44 @@ type Changes struct {
 	cluster string
 	lastID  uint64           // the latest event processed
 	changes []*trackedChange // newest first
+	earlier Waits            // from before the monitor started
+}
+
+// Waits holds the measurements of changes, which unlike their other properties are not in the history.
+type Waits struct {
+	ByChange map[uint64]Wait `json:"by_change"` // by [webui.Change.ID]
+}
+
+// Wait holds [webui.Change.Wait] and WaitMS.
+type Wait struct {
+	Text string `json:"text"`
+	MS   int64  `json:"ms"`
+	// At is the change's Unix time in milliseconds. A rebuilt or restored registry reuses the IDs.
+	At int64 `json:"at"`
+}
+
+// SetWaits supplies the result of [Changes.Waits] in an earlier run. It must be called before Update.
+func (c *Changes) SetWaits(w Waits) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.earlier = w
+}
+
+// Waits returns the measurements of the retained changes. Until the history is known, those are the earlier run's.
+func (c *Changes) Waits() Waits {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.changes) == 0 {
+		return c.earlier
+	}
+
+	w := Waits{ByChange: map[uint64]Wait{}}
+	for _, t := range c.changes {
+		if t.Wait != "" {
+			w.ByChange[t.ID] = Wait{Text: t.Wait, MS: t.WaitMS, At: t.At.UnixMilli()}
+		}
+	}
+	return w
 }
 
 // trackedChange is a [webui.Change] and the state needed to complete it.
@@ -126,6 +164,10 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 // begin prepends a change whose first event is e. mu must be held.
 func (c *Changes) begin(change webui.Change, e registry.HistoryEvent) {
 	change.ID, change.At, change.Map = e.ID, e.At, cmp.Or(e.MapName, protocol.DefaultMapName)
+	if w, ok := c.earlier.ByChange[e.ID]; ok && w.At == e.At.UnixMilli() {
+		change.Wait = w.Text
+		change.WaitMS = w.MS
+	}
 	tracked := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
 	c.changes = slices.Insert(c.changes[:min(len(c.changes), maxChanges-1)], 0, tracked)
 }

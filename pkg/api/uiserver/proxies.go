@@ -24,6 +24,7 @@ func newProxies(
 		row.Access = wire.ProxyAccess{}
 		if perms.All {
 			row.Remedy = proxyRemedy(p, findings)
+			row.Access.Socket = p.Access.Socket
 		} else { // A grant for a map does not reveal who else uses it, or from where.
 			row.User = ""
 			row.Host = ""

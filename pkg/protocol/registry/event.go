@@ -61,7 +61,7 @@ const (
 	KindLeaderTransferred EventKind = "leader-transferred" // Node: the primary that only the new leader can reach
 )
 
-// Events of the installed proxy in Subject, on the machine of Node.
+// Events of the proxy in Subject. Node is the node that checks it, or else the address of its host.
 const (
 	KindProxyDown      EventKind = "proxy-down" // Values: its state
 	KindProxyRecovered EventKind = "proxy-recovered"
@@ -84,6 +84,7 @@ const (
 	KindStaleRegistry     EventKind = "stale-registry"       // Epoch, Version and Generation: as reported by Node
 	KindMapMissing        EventKind = "map-missing"          // Subject: a map that Node has and the registry lacks
 	KindRebuilt           EventKind = "registry-rebuilt"     // Values: what may be lost, unless Lossless
+	KindFailoverGap       EventKind = "failover-gap"         // Values: for about how many minutes the monitors had no leader
 	KindSettingsChanged   EventKind = "settings-changed"     // Values: NAME=VALUE for each changed setting
 	KindLevelRaised       EventKind = "feature-level-raised" // Values: the level
 	KindUsersRecovered    EventKind = "users-recovered"      // Values: the number of users

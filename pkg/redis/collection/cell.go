@@ -63,7 +63,7 @@ func (r *Reader) ReadCell(rank, column, from, to int) (text string, size int, _ 
 
 	head := e.cells(c.kind)[column]
 	if c.kind == TypeStream && column == streamFieldsColumn && head.unread == 0 {
-		head.text = streamFields(head.text, 0, '\n', maxFormattedBytes).Text
+		head.text = streamFields(head.text, 0, maxFormattedBytes).Text
 	}
 
 	tail, err := r.readOverflow(e.overflow, max(0, from-len(head.text)), min(to-len(head.text), head.unread))

@@ -1,7 +1,9 @@
 package collection
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"math"
 	"slices"
@@ -106,7 +108,7 @@ func (r *Reader) isAtLimit() bool {
 func previewRow(kind Type, e element) (row []Excerpt) {
 	for i, c := range e.cells(kind) {
 		if kind == TypeStream && i == streamFieldsColumn {
-			row = append(row, streamFields(c.text, c.unread, ' ', maxCellBytes))
+			row = append(row, streamFields(c.text, c.unread, maxCellBytes))
 		} else {
 			row = append(row, newExcerpt(c.text, c.unread, maxCellBytes))
 		}
@@ -122,16 +124,16 @@ func scoreText(score float64) string {
 	return strconv.FormatFloat(score, 'g', -1, 64)
 }
 
-// streamFields formats the beginning of a stream entry's value as up to limit bytes of name=value pairs. The size
-// is that of the stored value.
-func streamFields(value string, unread int, separator byte, limit int) Excerpt {
+// streamFields formats the beginning of a stream entry's value as up to limit bytes, with one name=value on each line. The
+// size is that of the stored value.
+func streamFields(value string, unread int, limit int) Excerpt {
 	var line strings.Builder
 	rest := value
 	for i := 0; rest != "" && line.Len() <= limit; i++ {
 		if i%2 == 1 {
 			line.WriteByte('=')
 		} else if i > 0 {
-			line.WriteByte(separator)
+			line.WriteByte('\n')
 		}
 
 		// The text may continue in a page that was not read.
@@ -142,7 +144,7 @@ func streamFields(value string, unread int, separator byte, limit int) Excerpt {
 		rest = rest[len(text):]
 
 		// The margin makes a shortened text exceed the cell, so that it is reported as truncated.
-		line.WriteString(quoteIfNeeded(newExcerpt(text, 0, limit+utf8.UTFMax).Text))
+		line.WriteString(fieldText(newExcerpt(text, 0, limit+utf8.UTFMax).Text, i%2 == 0))
 	}
 
 	fields := newExcerpt(line.String(), unread, limit)
@@ -150,9 +152,16 @@ func streamFields(value string, unread int, separator byte, limit int) Excerpt {
 	return fields
 }
 
-// quoteIfNeeded quotes a text that would be ambiguous or unreadable among name=value pairs.
-func quoteIfNeeded(text string) string {
-	isSpecial := func(r rune) bool { return r == ' ' || r == '=' || r == utf8.RuneError || !strconv.IsPrint(r) }
+// fieldText returns a field's name or value on one line. It quotes a text that would be ambiguous or unreadable.
+func fieldText(text string, isName bool) string {
+	// The browser indents JSON, which it could not do once the line breaks were escaped.
+	var compact bytes.Buffer
+	mayBeIndented := !isName && strings.IndexAny(text, "{[") == 0 && strings.Contains(text, "\n")
+	if mayBeIndented && json.Compact(&compact, []byte(text)) == nil {
+		text = compact.String()
+	}
+
+	isSpecial := func(r rune) bool { return (isName && r == '=') || r == utf8.RuneError || !strconv.IsPrint(r) }
 	if text == "" || text[0] == '"' || strings.ContainsFunc(text, isSpecial) {
 		return strconv.Quote(text)
 	}

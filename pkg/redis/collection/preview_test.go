@@ -54,7 +54,7 @@ func TestPreview_ShowsEachType(t *testing.T) {
 		TypeHash:      {"field": "12", "value": "a\xff"},
 		TypeSet:       {"member": "a\xff12"},
 		TypeSortedSet: {"score": "1000000000012", "member": "a\xff12"},
-		TypeStream:    {"id": "7-12", "fields": `n=12 text="a\xff"`},
+		TypeStream:    {"id": "7-12", "fields": "n=12\n" + `text="a\xff"`},
 	} {
 		s := newStore(t, TinyGeometry)
 		p, _ := s.preview(s.filled(kind, 20, "a\xff"))

@@ -65,6 +65,7 @@ const (
 	MonitorColocated      Code = "MONITOR_COLOCATED"
 	MonitorListMismatch   Code = "MONITOR_LIST_MISMATCH"
 	WitnessRedundant      Code = "WITNESS_REDUNDANT"
+	ProxySilent           Code = "PROXY_SILENT"
 	VersionSkew           Code = "VERSION_SKEW"
 	PairSplit             Code = "PAIR_SPLIT"
 	UpgradePending        Code = "UPGRADE_PENDING"
@@ -94,7 +95,7 @@ const (
 	// Planned is work that an operator has begun and will end. The Prometheus rules allow it more time, and
 	// [Findings.Counts] omits its consequences.
 	Planned
-	// Quiet findings are normal however long they last, so the hooks and the monitor's log omit them.
+	// Quiet findings may be normal however long they last, so the hooks and the monitor's log omit them.
 	Quiet
 )
 
@@ -168,6 +169,7 @@ var Codes = []Definition{
 	{Code: MonitorColocated, Severity: Warning},
 	{Code: MonitorListMismatch, Severity: Warning},
 	{Code: WitnessRedundant, Severity: Warning},
+	{Code: ProxySilent, Severity: Warning, Traits: Quiet},
 	{Code: VersionSkew, Severity: Warning, Traits: Planned | Quiet},
 	{Code: PairSplit, Severity: Info},
 	{Code: UpgradePending, Severity: Info},

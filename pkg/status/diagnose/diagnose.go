@@ -64,7 +64,7 @@ const (
 	KindMap     = "map"
 	KindNode    = "node"
 	KindMonitor = "monitor"
-	KindProxy   = "proxy" // named PROXY.NODE, like its user
+	KindProxy   = "proxy" // if installed, named PROXY.NODE, like its user
 )
 
 // Subject identifies the component that a finding refers to.

@@ -445,6 +445,12 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 			NextStep: "Check the firewalls and the MTU between " + n.Name + " and the primary",
 			Detail:   failing[0].Fault,
 		}
+
+		// A restarted node needs a monitor to register it. One that was frozen reports the connections that it has lost.
+		f.Cause = cmp.Or(f.Cause, c.clusterCause(MonitorsUnreachable))
+		if n.JustReturned {
+			f.NextStep = "Wait a few seconds, because it has only just returned"
+		}
 		for _, m := range c.Maps {
 			primary := c.node(m.Primary).Address
 			if m.Map == failing[0].Map && slices.Contains(c.BlockedPaths, wire.BlockedPath{From: n.Name, Address: primary}) {

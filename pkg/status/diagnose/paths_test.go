@@ -111,3 +111,14 @@ func TestCheck_GivesConsequenceRemedyOfCause(t *testing.T) {
 	c.Rejected = []wire.NodeEvidence{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address}}
 	require.Contains(t, Check(c, now).WithCode(MapUnavailable)[0].NextStep, "Start app1")
 }
+
+// A node that was frozen reports its broken stream in its first heartbeat.
+func TestReplicationFailing_BlamesNetworkOnlyIfItLasts(t *testing.T) {
+	c := healthy()
+	c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "default", Fault: "broken pipe"}}
+	nextStep := func() string { return Check(c, now).WithCode(ReplicationFailing)[0].NextStep }
+	require.Contains(t, nextStep(), "MTU")
+
+	c.Nodes[1].JustReturned = true
+	require.Contains(t, nextStep(), "Wait")
+}

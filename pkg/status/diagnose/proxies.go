@@ -1,6 +1,8 @@
 package diagnose
 
 import (
+	"fmt"
+
 	"understudy.example/pkg/sys/proxyunit"
 	"understudy.example/pkg/transport/wire"
 )
@@ -13,6 +15,38 @@ func (c *checker) checkProxies() {
 				c.add(c.proxyFinding(n, p))
 			}
 		}
+	}
+
+	if c.SourceNode == "" { // Not every proxy reports to a node.
+		c.checkSilentProxies()
+	}
+}
+
+// maxSilentProxies is how many silent proxies get a finding each. A deployment can retire hundreds.
+const maxSilentProxies = 3
+
+// checkSilentProxies reports the proxies that no node checks, and that have stopped reporting.
+func (c *checker) checkSilentProxies() {
+	if n := len(c.StaleProxies); n > maxSilentProxies {
+		first := c.StaleProxies[0]
+		c.add(Finding{
+			Code: ProxySilent, Subject: clusterSubject,
+			Summary:  fmt.Sprintf("the proxy %s on %s and %d others have stopped reporting", first.Label(), first.Host, n-1),
+			Impact:   "Unless they were retired, their applications have no store on those hosts",
+			NextStep: "Restart those under stale_proxies, or wait an hour if they were retired",
+			Command:  "understudy status -o json",
+		})
+		return
+	}
+
+	for _, p := range c.StaleProxies {
+		name := p.Label() + " on " + p.Host
+		c.add(Finding{
+			Code: ProxySilent, Subject: Subject{KindProxy, name},
+			Summary:  "the proxy " + name + " has stopped reporting",
+			Impact:   "Unless it was retired, its application has no store on that host",
+			NextStep: "Restart it on " + p.Host + ", or wait an hour if it was retired",
+		})
 	}
 }
 

@@ -31,3 +31,23 @@ func TestRejectingProxy_RemedySuitsItsClients(t *testing.T) {
 		})
 	}
 }
+
+func silentProxies(count int) (proxies []wire.ProxyActivity) {
+	for i := range uint16(count) {
+		proxies = append(proxies, wire.ProxyActivity{Map: "shop", Host: "10.0.0.3", Traffic: &wire.ProxyTraffic{Port: 7379 + i}})
+	}
+	return proxies
+}
+
+func TestSilentProxies_AreNamedWithoutAlert(t *testing.T) {
+	for count, want := range map[int]int{1: 1, maxSilentProxies: maxSilentProxies, maxSilentProxies + 1: 1} {
+		c := healthy()
+		c.StaleProxies = silentProxies(count)
+
+		findings := Check(c, now)
+		require.Len(t, findings, want)
+		require.Contains(t, findings.Problems()[0], "the proxy shop (port 7379) on 10.0.0.3")
+		require.Empty(t, findings.Faults())
+		require.Zero(t, findings.MaxSeverity().ExitCode())
+	}
+}

@@ -140,6 +140,8 @@ func summarize(e registry.HistoryEvent) string {
 		return e.Node + " has map " + e.Subject + ", which is missing from the registry: run understudy cluster recover"
 	case registry.KindRebuilt:
 		return describeRebuild(e)
+	case registry.KindFailoverGap:
+		return "no failover was possible for about " + values + " min, because the monitors were down or had no quorum"
 	case registry.KindSettingsChanged:
 		return "settings changed from " + former + " to " + values
 	case registry.KindLevelRaised:

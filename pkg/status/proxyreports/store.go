@@ -1,7 +1,7 @@
 // Package proxyreports receives the reports of local proxies, and lists the proxies for the status.
 //
 // Monitors and nodes each have a [Store], because a node serves the status while it reaches no monitor. Any user can forge
-// a report, so the store is bounded, and no finding depends on it.
+// a report, so the store is bounded, and no alert depends on it.
 package proxyreports
 
 import (

@@ -48,7 +48,7 @@ func (hb *Heartbeat) MapSize(config protocol.MapConfig) MapSize {
 	}
 
 	return MapSize{
-		Keys: report.Keys, InternalKeys: report.InternalKeys, Writes: report.Position.Seq,
+		Keys: report.Keys, InternalKeys: report.InternalKeys, Writes: report.Position.Seq, ClientWrites: report.ClientWrites,
 		Bytes: report.Bytes, CachedBytes: report.CachedBytes, MaxBytes: report.MaxBytes, Capacity: tightest,
 	}
 }

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"regexp"
 	"time"
@@ -24,7 +25,7 @@ const (
 	MaxCommandRate = 1e9
 )
 
-// ProxyReport describes a local proxy's Redis clients. Any user can forge one, so no finding may depend on it.
+// ProxyReport describes a local proxy's Redis clients. Any user can forge one, so no alert may depend on it.
 type ProxyReport struct {
 	RunID   uint64         `json:"run_id"` // tells the proxies of one user apart
 	Map     protocol.MapID `json:"map"`
@@ -94,6 +95,14 @@ type ProxyActivity struct {
 	Access  ProxyAccess   `json:"access,omitzero"`
 	// LastReport is set only in [Cluster.StaleProxies], whose Traffic contains nothing but the port.
 	LastReport time.Time `json:"last_report,omitzero"`
+}
+
+// Label tells a proxy that no node checks from the others of its host, as in "shop (port 7379)".
+func (p ProxyActivity) Label() string {
+	if p.Traffic != nil && p.Traffic.Port != 0 {
+		return fmt.Sprintf("%s (port %d)", p.Map, p.Traffic.Port)
+	}
+	return p.Map + " (" + cmp.Or(p.Access.Socket, "Unix socket") + ")"
 }
 
 // Machine returns the name of the proxy's node, or else its address.

@@ -2,24 +2,38 @@ import { el, setText } from "./dom.js";
 import { fetchJSON } from "./feed.js";
 
 const timeout = 10_000; // ms
+const statusTimeout = 2500; // ms
 const freezeDuration = "5s";
 const maxListedMaps = 3; // in a toast
 
 const dialog = document.getElementById("confirm");
 const confirmButton = document.getElementById("confirm-go");
 const choice = document.getElementById("confirm-choice");
-let onConfirm; // the action that the dialog confirms
+const notice = document.getElementById("confirm-notice");
+let onConfirm; // handles a click on the dialog's button
+let describe; // returns the dialog's text for a status, if that depends on one
+let currentStatus; // undefined while it is unknown
 
 document.getElementById("confirm-cancel").addEventListener("click", () => dialog.close());
-confirmButton.addEventListener("click", () => {
-  dialog.close();
-  onConfirm();
-});
 
-// confirmAction describes an action in a dialog, and runs it if the user confirms.
+// The second click of a double click would confirm a text that the first one has changed.
+confirmButton.addEventListener("click", (e) => e.detail < 2 && onConfirm());
+
+// updateDialog keeps an open dialog's prediction true. status is undefined while it is unknown.
+export function updateDialog(status) {
+  currentStatus = status;
+  if (dialog.open && describe) setText(document.getElementById("confirm-text"), describe(status));
+}
+
+// confirmAction describes an action in a dialog, and runs it if the user confirms. description is a text, or a function
+// of the status. If that has changed by the time of the click, the user must confirm again.
 export function confirmAction({ title, description, button, choices = [], action }) {
+  describe = typeof description === "function" ? description : undefined;
+  let shown = describe?.(currentStatus) ?? description;
+
   setText(dialog.querySelector("h2"), title);
-  setText(document.getElementById("confirm-text"), description);
+  setText(document.getElementById("confirm-text"), shown);
+  setText(notice, "");
   setText(confirmButton, button);
 
   choice.hidden = choices.length === 0;
@@ -35,7 +49,28 @@ export function confirmAction({ title, description, button, choices = [], action
     ),
   );
 
-  onConfirm = async () => {
+  let isChecking = false;
+  const confirm = async () => {
+    if (isChecking) return;
+    if (describe) {
+      // The last status can be a second old.
+      isChecking = true;
+      const latest = await fetchJSON("/page/view", statusTimeout).catch(() => undefined);
+      isChecking = false;
+      if (!dialog.open || onConfirm !== confirm) return;
+
+      updateDialog(latest);
+      if (describe(latest) !== shown) {
+        shown = describe(latest);
+        setText(
+          notice,
+          "The cluster has changed, so nothing was done. Read the text again, and confirm if you still want to.",
+        );
+        return;
+      }
+    }
+
+    dialog.close();
     toast(`${title}: in progress`);
     try {
       toast(await action(choice.querySelector("input:checked")?.value));
@@ -44,6 +79,7 @@ export function confirmAction({ title, description, button, choices = [], action
     }
   };
 
+  onConfirm = confirm;
   dialog.showModal();
 }
 
@@ -120,11 +156,17 @@ export function maintenance(node) {
   });
 }
 
+function failureImpact(status, { name }) {
+  const impact = status?.nodes.find((n) => n.name === name)?.failure_impact;
+  return impact ?? "The cluster's status is unknown. Without a monitor, no node takes over, and requests wait.";
+}
+
 export function kill(node) {
   confirmAction({
     title: `Kill ${node.name}`,
     button: `Kill ${node.name}`,
-    description: `The process exits immediately, as in a crash, and stays down until it is started again. ${node.failure_impact}`,
+    description: (status) =>
+      `The process exits immediately, as in a crash, and stays down until it is started again. ${failureImpact(status, node)}`,
     action: async () => `killed ${(await adminRequest("POST", nodePath(node, "kill"))).node}`,
   });
 }
@@ -133,7 +175,7 @@ export function freeze(node) {
   confirmAction({
     title: `Freeze ${node.name}`,
     button: `Freeze ${node.name}`,
-    description: `The process stops for ${freezeDuration}, as if it hung. ${node.failure_impact}`,
+    description: (status) => `The process stops for ${freezeDuration}, as if it hung. ${failureImpact(status, node)}`,
     action: async () =>
       `${(await adminRequest("POST", nodePath(node, "freeze"), { duration: freezeDuration })).node} is frozen for ${freezeDuration}`,
   });

@@ -132,7 +132,7 @@ function newRow(table) {
 }
 
 // describeProxy returns a proxy's labels. No node checks a proxy that is not installed, so it is only known to run.
-function describeProxy({ map, name, node, state, health, user, host, traffic, last_report: lastReport }) {
+function describeProxy({ map, name, node, state, health, user, host, traffic, access, last_report: lastReport }) {
   if (node) {
     return {
       machine: node,
@@ -142,7 +142,10 @@ function describeProxy({ map, name, node, state, health, user, host, traffic, la
     };
   }
 
-  const remarks = [traffic.port && `port ${traffic.port}`, user && user !== "root" && `user ${user}`];
+  const remarks = [
+    traffic.port ? `port ${traffic.port}` : (access?.socket ?? "Unix socket"),
+    user && user !== "root" && `user ${user}`,
+  ];
   return {
     machine: host ?? "Other host",
     remark: remarks.filter(Boolean).join(", "),

@@ -27,6 +27,17 @@ export function setAttribute(node, name, value) {
   if (node.getAttribute(name) !== value) node.setAttribute(name, value);
 }
 
+// setDisabled disables or enables a button. A disabled one would lose the focus to the start of the page, so its cell
+// or section takes that instead.
+export function setDisabled(button, isDisabled) {
+  if (isDisabled && document.activeElement === button) {
+    const container = button.closest("td, section");
+    container.tabIndex = -1;
+    container.focus({ preventScroll: true });
+  }
+  button.disabled = isDisabled;
+}
+
 const childrenByParent = new WeakMap(); // by parent: its children, by key
 
 // renderList shows one child for each item, in their order. create returns a child with an update function,

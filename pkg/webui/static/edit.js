@@ -12,11 +12,20 @@ const maxValue = 3 << 19; // bytes
 const dialog = document.getElementById("edit");
 const part = (name) => document.getElementById(`edit-${name}`);
 let save; // the action of its button
+let onRename;
 
 part("cancel").addEventListener("click", () => dialog.close());
 
 // The second click of a double click would overwrite what the first one has found.
 part("save").addEventListener("click", (e) => e.detail < 2 && save());
+for (const name of ["key", "ttl"]) {
+  part(name).addEventListener("keydown", (e) => {
+    if (e.key !== "Enter" || e.isComposing) return;
+    e.preventDefault(); // It would also press the button that gets the focus when the dialog closes.
+    if (!e.repeat) part("save").click();
+  });
+}
+part("key").addEventListener("input", () => onRename());
 part("file").addEventListener("change", () => {
   part("value").disabled = part("file").files.length > 0;
 });
@@ -31,9 +40,23 @@ const shortName = (key) => shorten(displayName(key));
 
 const describePlace = (map, database) => (database ? `database ${database} of map ${map}` : `map ${map}`);
 
+// A key that is written all the time never has the revision that was shown, so a user who has been warned may replace any.
+const anyRevision = "*";
+
 // preconditionHeaders is the condition that a key is unchanged since it was shown. A missing key has revision 0.
-const preconditionHeaders = (revision) =>
-  revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` };
+function preconditionHeaders(revision) {
+  if (revision === "0") return { "If-None-Match": "*" };
+  return { "If-Match": revision === anyRevision ? "*" : `"${revision}"` };
+}
+
+// readLatest returns the current state of a key, or false if that is unknown.
+const readLatest = (map, key) =>
+  fetchJSON(dataPath({ map, db: 0, key, prefix: key }), timeout).then(
+    (d) => d.open,
+    () => false,
+  );
+
+const hasTTL = (key) => Boolean(key?.has_deadline || key?.has_lease);
 
 const shortPreview = (key) =>
   preview({ ...key, text: key.text.slice(0, 200), truncated: key.truncated || key.text.length > 200 });
@@ -63,7 +86,8 @@ function openEditor(map, readKey, shown, onDone) {
   Object.assign(part("value"), { value: shown && editable ? shown.text : "", disabled: false });
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
-  part("ttl").value = shown?.has_deadline || shown?.has_lease ? "keep" : "";
+  part("ttl").value = hasTTL(shown) ? "keep" : "";
+  let knowsTTL = hasTTL(shown); // only then does an empty field remove one
 
   const setStatus = (message, button) => {
     setText(part("problem"), message);
@@ -71,6 +95,25 @@ function openEditor(map, readKey, shown, onDone) {
     part("save").disabled = false;
   };
   setStatus("", "Save");
+
+  onRename = () => {
+    if (knowsTTL && part("ttl").value === "keep") part("ttl").value = "";
+    knowsTTL = false;
+    expected = undefined;
+    setStatus("", "Save");
+  };
+
+  const warnOfChange = (latest) => {
+    const isNewTTL = hasTTL(latest) && !knowsTTL;
+    knowsTTL ||= isNewTTL;
+    if (isNewTTL) part("ttl").value ||= "keep";
+
+    const ttl = isNewTTL ? "has a TTL, " : "";
+    setStatus(
+      `Not saved: the key was written at revision ${latest.revision}, ${ttl}and its value is now: ${shortPreview(latest)}`,
+      "Overwrite",
+    );
+  };
 
   const submit = async () => {
     let key;
@@ -81,9 +124,9 @@ function openEditor(map, readKey, shown, onDone) {
       return;
     }
 
-    const ttl = part("ttl").value.trim();
     const value = part("file").files[0] ?? part("value").value;
     const revision = key === expected?.key ? expected.revision : "0";
+    const ttl = part("ttl").value.trim() || (revision === anyRevision && !knowsTTL ? "keep" : "");
     part("save").disabled = true;
 
     const error = await (async () => {
@@ -95,12 +138,7 @@ function openEditor(map, readKey, shown, onDone) {
       await write("PUT", map, key, { query: ttl && `?${new URLSearchParams({ ttl })}`, revision, body: value });
     })().catch((e) => e);
 
-    const latest =
-      error?.code === "precondition_failed" &&
-      (await fetchJSON(dataPath({ map, db: 0, key, prefix: key }), timeout).then(
-        (d) => d.open,
-        () => false,
-      ));
+    const latest = error?.code === "precondition_failed" && (await readLatest(map, key));
 
     const stillOpen = save === submit && dialog.open; // the user may have closed the dialog
     if (!error) {
@@ -110,15 +148,10 @@ function openEditor(map, readKey, shown, onDone) {
     } else if (latest?.collection && stillOpen) {
       setStatus("Not saved: the key is a Redis collection. Edit it with a Redis client.", "Save");
     } else if (latest && stillOpen) {
-      expected = { key, revision: latest.revision };
-      if (latest.revision === "0") {
-        setStatus("Not saved: the key no longer exists.", "Recreate");
-      } else {
-        setStatus(
-          `Not saved: the key was written at revision ${latest.revision}, and its value is now: ${shortPreview(latest)}`,
-          "Overwrite",
-        );
-      }
+      const exists = latest.revision !== "0";
+      expected = { key, revision: exists ? anyRevision : "0" };
+      if (exists) warnOfChange(latest);
+      else setStatus("Not saved: the key no longer exists.", "Recreate");
     } else {
       (stillOpen ? setStatus : toast)(
         error.rejected ? `Not saved: ${error.message}` : `Outcome unknown; it may have been saved: ${error.message}`,
@@ -132,20 +165,30 @@ function openEditor(map, readKey, shown, onDone) {
   part(shown ? "value" : "key").focus();
 }
 
-export function deleteKey(map, key, shown, onDone) {
+// deleteKey deletes a key unless it differs from shown. In that case it asks again, and then deletes any value.
+export function deleteKey(map, key, shown, onDone, isWarning = false) {
+  const description = isWarning
+    ? `${shortName(key)} has changed, and was not deleted. It will be deleted even if it changes again.`
+    : `${shortName(key)} will be deleted, unless it has changed since revision ${shown.revision}.`;
+
   confirmAction({
     title: `Delete key from ${describePlace(map, splitKey(key).database)}`,
-    button: "Delete the key",
-    description: `${shortName(key)} will be deleted, unless it has changed since revision ${shown.revision}. Value: ${shortPreview(shown)}`,
+    button: isWarning ? "Delete it anyway" : "Delete the key",
+    description: `${description} Value: ${shortPreview(shown)}`,
     action: async () => {
-      await write("DELETE", map, key, { revision: shown.revision })
-        .catch((e) => {
-          throw e.code === "precondition_failed"
-            ? rejection("the key has changed or no longer exists. Review it and retry.")
-            : e;
-        })
-        .finally(onDone);
-      return `deleted "${shortName(key)}"`;
+      const revision = isWarning ? anyRevision : shown.revision;
+      const error = await write("DELETE", map, key, { revision }).then(
+        () => undefined,
+        (e) => e,
+      );
+      onDone();
+      if (!error) return `deleted "${shortName(key)}"`;
+      if (error.code !== "precondition_failed") throw error;
+
+      const latest = await readLatest(map, key);
+      if (!latest || latest.revision === "0") throw rejection("the key has changed or no longer exists.");
+      deleteKey(map, key, latest, onDone, true);
+      return "";
     },
   });
 }

@@ -1,6 +1,7 @@
 import { setText } from "./dom.js";
 import { describeLength, elementNoun, renderElements } from "./redis.js";
 
+const maxRemembered = 100; // collections
 const maxLookupBytes = 4096; // the server limits the size of a URL
 
 const part = (name) => document.getElementById(`key-${name}`);
@@ -9,6 +10,8 @@ const lookupLabels = { hash: "Field", set: "Member", zset: "Member", list: "Inde
 // ElementPager shows one page of a collection, or the result of a lookup. It keeps only that page and its two cursors.
 export class ElementPager {
   #selection = {};
+  #collection; // the ID of the open one
+  #remembered = new Map(); // the selections of those that were open before, by ID, the oldest first
   #page;
   #onSelect;
   #onExpand;
@@ -31,9 +34,15 @@ export class ElementPager {
     return this.#selection;
   }
 
-  reset() {
-    this.#selection = {};
-    part("lookup").value = "";
+  // open returns to the rows that the collection with this ID showed last.
+  open(id) {
+    this.#remembered.delete(this.#collection);
+    this.#remembered.set(this.#collection, this.#selection);
+    if (this.#remembered.size > maxRemembered) this.#remembered.delete(this.#remembered.keys().next().value);
+
+    this.#collection = id;
+    this.#selection = this.#remembered.get(id) ?? {};
+    part("lookup").value = this.#selection.lookup ?? "";
   }
 
   #select(selection) {
@@ -54,7 +63,7 @@ export class ElementPager {
     const ranks = page?.ranks ?? [];
     this.#page = page;
 
-    renderElements(part("elements"), preview, page && this.#onExpand);
+    renderElements(part("elements"), preview, page && this.#onExpand, collection?.type);
 
     // After an error, the controls remain so that the user can leave the page that fails.
     part("find").hidden = !page && !(error && lookup);

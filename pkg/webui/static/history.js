@@ -2,7 +2,7 @@ import { el, renderList, setText } from "./dom.js";
 import { describeWait } from "./failover.js";
 import { formatDateTime } from "./time.js";
 
-const maxEvents = 200;
+const maxEvents = 1000; // registry.MaxHistory
 const groupWindow = 2000; // ms: a failed node may be the primary of several maps
 
 // The label and color of each step in the timeline of an event.
@@ -19,7 +19,8 @@ const steps = {
 // EventLog lists the cluster's events, latest first. The monitor supplies their wording: see package eventlog.
 export class EventLog {
   #events = [];
-  #changes = []; // from the status, for the client waits
+  #changes = []; // from the status, which knows the events of each and the clients' waits
+  #renderedOn; // the date
 
   add(event) {
     this.#events.unshift(event);
@@ -32,24 +33,29 @@ export class EventLog {
 
   update({ nodes, monitors, changes = [] }) {
     setText(document.getElementById("history-empty"), explainNoEvents(nodes, monitors));
+    this.refreshDates();
 
     if (JSON.stringify(changes) === JSON.stringify(this.#changes)) return;
     this.#changes = changes;
     this.render();
   }
 
+  // refreshDates gives yesterday's events their date after midnight.
+  refreshDates() {
+    if (this.#renderedOn !== new Date().toDateString()) this.render();
+  }
+
   render() {
-    const lines = groupEvents(this.#events, (e) => e.kind + e.message);
-    for (const group of lines) {
-      const [{ id, timeline_ms }] = group.events;
-      const change = this.#changes.find((c) => c.first_report <= id && id <= c.last_report);
-      if (timeline_ms && change) group.wait = describeWait(change);
-    }
+    this.#renderedOn = new Date().toDateString();
+    const lines = groupEvents(this.#events, this.#changes);
 
     document.getElementById("history-empty").hidden = lines.length > 0;
-    renderList(document.querySelector("#history ol"), lines, groupKey, (g) => ({
-      node: g.events[0].timeline_ms ? changeItem(g) : eventItem(g),
-    }));
+    document.getElementById("history-end").hidden = this.#events.length < maxEvents;
+    renderList(document.querySelector("#history ol"), lines, groupKey, (g) => {
+      const node = g.events[0].timeline_ms ? changeItem(g) : eventItem(g);
+      const time = node.querySelector("time");
+      return { node, update: () => setText(time, formatDateTime(time.dateTime)) };
+    });
   }
 }
 
@@ -60,26 +66,35 @@ function explainNoEvents(nodes, monitors) {
   return "No events to show.";
 }
 
-// groupEvents merges equal events that affected several maps at about the same time.
-function groupEvents(events, kind) {
+// groupEvents merges the reports of one change of primary, and equal events that affected several maps in quick
+// succession. Both events and the result are ordered latest first.
+function groupEvents(events, changes) {
   const groups = [];
-  for (const e of events) {
-    const signature = kind(e);
+  const latest = new Map(); // by signature
+  for (const e of events.toReversed()) {
+    const change = e.timeline_ms && changes.find((c) => isReportOf(c, e));
     const at = Date.parse(e.at);
     const map = e.map_name ?? (e.map ? "(deleted)" : "default");
 
-    const group = groups.find(
-      (g) => g.signature === signature && Math.abs(g.at - at) < groupWindow && !g.maps.includes(map),
-    );
-    if (group) {
-      group.maps.push(map);
-      group.events.push(e);
-    } else {
-      groups.push({ signature, at, maps: [map], events: [e] });
+    // The maps of one change can have different causes, and so different messages.
+    const signature = change?.id ?? (e.timeline_ms ? `${e.kind} ${e.former_primary} ${e.node}` : e.kind + e.message);
+    let group = latest.get(signature);
+    if (!group || (!change && (at - group.at >= groupWindow || group.maps.includes(map)))) {
+      group = { maps: [], events: [], wait: change && describeWait(change) };
+      latest.set(signature, group);
+      groups.push(group);
     }
+
+    group.at = at;
+    group.maps.push(map);
+    group.events.push(e);
   }
-  return groups;
+  return groups.reverse();
 }
+
+// The reports of two changes can interleave, so their IDs do not suffice.
+const isReportOf = (change, e) =>
+  change.first_report <= e.id && e.id <= change.last_report && change.to.includes(e.node);
 
 // groupKey identifies a group, and changes when the group gains an event or its wait.
 const groupKey = (group) => `${group.events[0].id} ${group.events.length} ${group.wait}`;
@@ -92,6 +107,7 @@ const slowest = (group) => group.events.reduce((a, b) => (timeToServe(b) > timeT
 function changeItem(group) {
   const event = slowest(group);
   const { maps, wait } = group;
+  const { message } = group.events.find((e) => e.by) ?? event; // The other maps only follow an operator's request.
   const start =
     event.kind === "switchover"
       ? "the switchover request"
@@ -99,18 +115,18 @@ function changeItem(group) {
   return el(
     "li",
     { class: "change" },
-    timestamp(event),
+    timestamp(group.events[0]),
     el("span", { class: "took" }, event.label[0].toUpperCase() + event.label.slice(1) + (wait ? `: ${wait}` : "")),
     el(
       "p",
       {},
-      maps.length > 1 ? `${maps.length} maps, the slowest: ${event.message}` : `map ${maps[0]}: ${event.message}`,
+      maps.length > 1 ? `${maps.length} maps: ${message}` : `map ${maps[0]}: ${message}`,
       event.buffered_requests
         ? `; ${event.buffered_requests} ${event.buffered_requests === 1 ? "request" : "requests"} buffered at the monitor`
         : "",
     ),
     ...timeline(event),
-    el("p", {}, `Phases are measured from ${start}.`),
+    el("p", {}, `${maps.length > 1 ? "The slowest map's phases" : "Phases"} are measured from ${start}.`),
   );
 }
 
@@ -159,4 +175,4 @@ function eventItem({ events: [e], maps }) {
   return el("li", {}, timestamp(e), where + e.message);
 }
 
-const timestamp = (e) => el("time", { datetime: e.at }, formatDateTime(e.at));
+const timestamp = (e) => el("time", { datetime: e.at });

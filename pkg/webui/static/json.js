@@ -38,6 +38,10 @@ export function indentJSON(source) {
   return output;
 }
 
+// indentFields is like indentJSON for the values in a stream's entry, which has one name=value on each line.
+export const indentFields = (source) =>
+  source.replace(/^("(?:[^"\\\n]|\\.)*"|[^=\n]*)=(.*)$/gm, (_, name, value) => `${name}=${indentJSON(value)}`);
+
 function isObjectOrArray(source) {
   try {
     return JSON.parse(source) instanceof Object;

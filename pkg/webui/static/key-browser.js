@@ -12,6 +12,7 @@ import { dataPath, formatBytes, formatDuration, pluralize, preview } from "./val
 const minPollInterval = 500; // ms
 const maxPollInterval = 2000; // ms
 const timeout = 15_000; // ms: a read may wait for a primary
+const databaseCount = 16;
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 const section = document.getElementById("data");
@@ -61,6 +62,8 @@ export class KeyBrowser {
   #timer;
 
   constructor() {
+    part("db").append(...Array.from({ length: databaseCount }, (_, db) => el("option", { value: db }, String(db))));
+
     const on = (name, event, listener) => part(name).addEventListener(event, listener);
     on("map", "change", () => location.assign(routeHash("keys", { map: part("map").value })));
     on("db", "change", () => this.#navigate({ db: part("db").value, prefix: "", after: "", key: "" }));
@@ -119,10 +122,7 @@ export class KeyBrowser {
     const sameFolder = ["map", "db", "delimiter", "prefix"].every((p) => query[p] === this.#query[p]);
     if (!sameFolder) this.#previousPages.clear();
     if (!sameFolder || query.after !== this.#query.after) this.#clearList();
-    if (query.map !== this.#query.map) {
-      renderCaches([]);
-      part("databases").hidden = true;
-    }
+    if (query.map !== this.#query.map) renderCaches([]);
     if (["map", "db", "delimiter"].some((p) => query[p] !== this.#query[p])) {
       part("new").hidden = true;
       renderList(part("breadcrumbs"), []);
@@ -275,23 +275,17 @@ export class KeyBrowser {
     this.#defaults = { hash: this.#appliedHash, map, db, delimiter: this.#query.delimiter };
   }
 
-  // renderDatabases offers the Redis databases that have keys, and the selected one even if it has become empty.
-  #renderDatabases({ database, databases = [], caches = [] }) {
+  // renderDatabases labels the Redis databases. The server lists those with keys only if it knows that the map is Redis's.
+  #renderDatabases({ database, databases, caches = [] }) {
     const { db, delimiter } = this.#query;
-    part("databases").hidden = !db;
     section.classList.toggle("redis", Boolean(db) || delimiter === ":");
 
-    renderList(
-      part("db"),
-      [...new Set([...databases, database])].sort((a, b) => a - b),
-      (number) => number,
-      (number) => ({ node: el("option", { value: number }) }),
-    );
-    for (const option of part("db").options) {
-      const isCache = caches.some((cache) => String(cache.database) === option.value);
-      setText(option, isCache ? `${option.value} (cache)` : option.value);
+    for (const { index } of part("db").options) {
+      let remark = (databases ?? [0]).includes(index) ? "" : " (empty)";
+      if (caches.some((cache) => cache.database === index)) remark = " (cache)";
+      setText(part("db").options[index], index + remark);
     }
-    if (part("db").value !== db) part("db").value = db;
+    if (part("db").selectedIndex !== database) part("db").selectedIndex = database;
   }
 
   // renderSource names the replica that is shown.
@@ -345,6 +339,8 @@ export class KeyBrowser {
     const { db, prefix, after } = this.#query;
     let empty = db ? "This database has no keys." : "This map has no keys.";
     if (after) empty = "There are no more keys.";
+    else if (prefix.includes("*"))
+      empty = "No key has this prefix. Patterns do not work here: leave out the * and what follows it.";
     else if (prefix) empty = "No key has this prefix.";
     setText(part("empty"), rows.length ? "" : empty);
 

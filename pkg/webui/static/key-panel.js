@@ -55,7 +55,7 @@ export class KeyPanel {
     this.#shown = undefined;
     this.#exists = false;
     this.#isCurrent = false;
-    this.#pager.reset();
+    this.#pager.open(`${map} ${name}`);
     this.#viewer.close();
 
     panel.hidden = name === "";
@@ -122,9 +122,7 @@ export class KeyPanel {
       column,
     };
     const format = cell.binary && !cell.escaped ? "hex" : "text";
-
-    // The fields of a stream's entry arrive as text.
-    this.#viewer.open(part("name").textContent, query, collection?.type === "stream" ? undefined : format);
+    this.#viewer.open(part("name").textContent, query, collection?.type === "stream" ? "fields" : format);
   }
 
   // renderCommand offers the ways to see all of a string. value is undefined for a collection.

@@ -1,3 +1,4 @@
+import { updateDialog } from "./admin.js";
 import { renderApplications } from "./applications.js";
 import { renderCapacity } from "./capacity.js";
 import { setAttribute, setText } from "./dom.js";
@@ -38,9 +39,15 @@ startRouter(() => {
 });
 
 function onStatus(latest) {
+  hideOutage();
+  if (latest.starting) {
+    showUnknown("Starting", `The monitor ${latest.reporter} is starting`);
+    return;
+  }
+
   status = latest;
   updatedAt = new Date();
-  hideOutage();
+  updateDialog(status);
   meter.update(status, performance.now());
 
   setAttribute(byId("state"), "data-health", status.health);
@@ -84,14 +91,20 @@ function onEvent(name, e) {
   }
 }
 
-// onError marks the status as stale.
 function onError(reason, rejected) {
   renderOutage(status, rejected && reason);
-  renderBadge("old", "Status unknown");
+  showUnknown("Status unknown", updatedAt && `Last known status, as of ${formatTime(updatedAt)}`);
+}
 
-  if (updatedAt) {
+// showUnknown marks the status as stale. headline may be undefined if there has been no status.
+function showUnknown(label, headline) {
+  updateDialog(undefined);
+  renderBadge("old", label);
+  eventLog.refreshDates();
+
+  if (headline) {
     setAttribute(byId("state"), "data-health", "old");
-    setText(byId("health"), `Last known status, as of ${formatTime(updatedAt)}`);
+    setText(byId("health"), headline);
     document.title = "(?) Understudy";
   }
 }

@@ -1,5 +1,5 @@
 import { switchover } from "./admin.js";
-import { el, renderList, setAttribute, setText, tableRow, textBlock } from "./dom.js";
+import { el, renderList, setAttribute, setDisabled, setText, tableRow, textBlock } from "./dom.js";
 import { formatBytes } from "./values.js";
 
 const collapsedRows = 10; // rows shown initially
@@ -83,7 +83,7 @@ export class MapTable {
         setText(size, formatBytes(m.size.bytes));
         setText(writes, Math.round(meter.writes(m.name)).toLocaleString("en"));
 
-        button.disabled = m.in_sync.length < 2;
+        setDisabled(button, m.in_sync.length < 2);
         setAttribute(button, "aria-label", `Switch over map ${m.name}`);
       },
     };

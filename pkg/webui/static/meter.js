@@ -72,7 +72,7 @@ export class Meter {
 
     for (const m of status.maps) {
       const readings = this.#maps.get(m.name) ?? [];
-      pushBounded(readings, { at: now, writes: m.size.writes }, rateSamples + 1);
+      pushBounded(readings, { at: now, writes: m.size.client_writes ?? 0 }, rateSamples + 1);
       this.#maps.set(m.name, readings);
     }
   }

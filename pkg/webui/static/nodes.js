@@ -1,6 +1,6 @@
 import { freeze, kill, maintenance } from "./admin.js";
 import { drawBarChart } from "./chart.js";
-import { el, renderList, setAttribute, setText, tableRow, textBlock } from "./dom.js";
+import { el, renderList, setAttribute, setDisabled, setText, tableRow, textBlock } from "./dom.js";
 import { formatRate, isRunningAsyncStandby, p99 } from "./meter.js";
 import { formatAge } from "./time.js";
 
@@ -86,7 +86,7 @@ function newRow(isAdmin, meter) {
 
       setText(actions.maintenance, n.maintenance ? "End maintenance" : "Maintenance");
       actions.freeze.hidden = actions.kill.hidden = !n.allow_kill;
-      actions.freeze.disabled = actions.kill.disabled = n.health === "failure";
+      for (const button of [actions.freeze, actions.kill]) setDisabled(button, n.health === "failure");
       for (const button of Object.values(actions)) {
         setAttribute(button, "aria-label", `${button.textContent}: ${n.name}`);
       }

@@ -1,6 +1,6 @@
 // This module renders the banner that says why there is no status, and where to get one.
 
-import { el, setText } from "./dom.js";
+import { el, renderList, setAttribute } from "./dom.js";
 import { isDirect } from "./feed.js";
 
 const byId = (id) => document.getElementById(id);
@@ -12,16 +12,19 @@ export function renderOutage(status, rejection) {
   const processes = isDirect ? [...monitors, ...nodes] : [];
   const server = processes.find((p) => p.name === status.server.name && p.isMonitor === status.server.isMonitor);
 
-  if (rejection) setText(byId("lost-text"), `${location.host} cannot report the cluster status: ${rejection}.`);
-  else byId("lost-text").replaceChildren(...describeSilence(server, monitors.length));
+  // Unchanged elements are kept, because they may have the focus, a selection or the first half of a click.
+  const parts = rejection
+    ? [`${location.host} cannot report the cluster status: ${rejection}.`]
+    : describeSilence(server, monitors.length);
+  renderList(byId("lost-text"), parts, JSON.stringify, (part) => ({
+    node: part.command ? el("code", {}, part.command) : el("span", {}, part),
+  }));
 
   // The page may not contact other hosts, so it relies on the last status. The server's whole machine may be down.
   const isNearServer = (p) => Number(hostOf(p.address) === hostOf(server?.address ?? location.host));
-  const links = processes
-    .filter((p) => p !== server && p.isUp)
-    .sort((a, b) => isNearServer(a) - isNearServer(b))
-    .flatMap((p) => [" ", el("a", { href: `${location.protocol}//${p.address}/${location.hash}` }, p.name)]);
-  byId("lost-links").replaceChildren(...(links.length ? ["Open the web UI at:", ...links] : []));
+  const others = processes.filter((p) => p !== server && p.isUp).sort((a, b) => isNearServer(a) - isNearServer(b));
+  byId("lost-links").hidden = others.length === 0;
+  renderList(byId("lost-links").lastElementChild, others, (p) => p.address, newLink);
 
   byId("lost").hidden = false;
   document.body.classList.add("lost");
@@ -30,6 +33,14 @@ export function renderOutage(status, rejection) {
 export function hideOutage() {
   byId("lost").hidden = true;
   document.body.classList.remove("lost");
+}
+
+function newLink({ name, address }) {
+  const link = el("a", {}, name);
+  return {
+    node: el("span", {}, " ", link),
+    update: () => setAttribute(link, "href", `${location.protocol}//${address}/${location.hash}`),
+  };
 }
 
 const hostOf = (address) => address.replace(/:\d+$/, "");
@@ -42,7 +53,7 @@ function describeSilence(server, monitorCount) {
     `The ${kind} ${server.name} is down, or unreachable from this browser. `,
     server.isMonitor && monitorCount === 1 ? "No failover is possible without it. " : "",
     `Start it again on ${hostOf(server.address)}, with `,
-    el("code", {}, `systemctl start understudy-${kind}`),
+    { command: `systemctl start understudy-${kind}` },
     " if it is installed from the package.",
   ];
 }

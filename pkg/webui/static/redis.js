@@ -1,7 +1,7 @@
 // Display of Redis databases and collections.
 
 import { el, renderList } from "./dom.js";
-import { indentJSON } from "./json.js";
+import { indentFields, indentJSON } from "./json.js";
 import { escapeControls, formatBytes, pluralize } from "./values.js";
 
 const elementNouns = { list: "element", hash: "field", set: "member", zset: "member", string: "byte" };
@@ -16,7 +16,7 @@ export function describeLength({ type, length = 0 }) {
 
 // renderElements fills a table with a collection's preview, and hides it if that has no rows. If onExpand is given, each
 // truncated or binary cell has a button that calls it.
-export function renderElements(table, { columns = [], rows = [], page }, onExpand) {
+export function renderElements(table, { columns = [], rows = [], page }, onExpand, type) {
   table.hidden = rows.length === 0;
   table.tHead.replaceChildren(el("tr", {}, ...columns.map((name) => el("th", { scope: "col" }, columnTitle(name)))));
 
@@ -25,16 +25,16 @@ export function renderElements(table, { columns = [], rows = [], page }, onExpan
     table.tBodies[0],
     rows.map((cells, i) => ({ cells, i, rank: page?.ranks[i] })),
     ({ cells, i }) => JSON.stringify([i, cells, Boolean(onExpand)]),
-    ({ cells }) => newRow(cells, onExpand),
+    ({ cells }) => newRow(cells, onExpand, type === "stream" ? indentFields : indentJSON),
   );
 }
 
-function newRow(cells, onExpand) {
+function newRow(cells, onExpand, indent) {
   let rank;
   const expand = (cell, column) => onExpand && (() => onExpand({ cell, rank, column }));
 
   return {
-    node: el("tr", {}, ...cells.map((cell, column) => newCell(cell, expand(cell, column)))),
+    node: el("tr", {}, ...cells.map((cell, column) => newCell(cell, expand(cell, column), indent))),
     update: (row) => {
       rank = row.rank;
     },
@@ -50,8 +50,8 @@ export function renderGroups(table, { groups = [] }) {
 
 const columnTitle = (name) => (name === "id" ? "ID" : name[0].toUpperCase() + name.slice(1));
 
-function newCell({ text, size, binary, truncated }, onExpand) {
-  const lines = indentJSON(text).split("\n").map(escapeControls);
+function newCell({ text, size, binary, truncated }, onExpand, indent) {
+  const lines = indent(text).split("\n").map(escapeControls);
   const cell = el("td", {}, el("div", {}, lines.join("\n") + (truncated ? "…" : "")));
 
   if (size === 0) cell.append(el("small", {}, "(empty)"));

@@ -1,5 +1,5 @@
 import { kill } from "./admin.js";
-import { el, nameLabel, renderList, setAttribute, setText, svgEl } from "./dom.js";
+import { el, nameLabel, renderList, setAttribute, setDisabled, setText, svgEl } from "./dom.js";
 import { centerX, layout, minWidth, row } from "./layout.js";
 import { groupByMachine, layoutMachines } from "./machines.js";
 import { roleName } from "./nodes.js";
@@ -162,7 +162,7 @@ function renderKillPrompt({ nodes, maps, can_administer }) {
   killPrompt.hidden = !can_administer || !nodes.some((n) => n.allow_kill);
   const map = maps.find((m) => m.serving && m.candidate);
   killTarget = nodes.find((n) => n.name === map?.primary && n.allow_kill);
-  killPrompt.querySelector("button").disabled = !killTarget;
+  setDisabled(killPrompt.querySelector("button"), !killTarget);
   setText(
     killPrompt.querySelector("button"),
     nodes.filter((n) => n.primaries > 0).length > 1 ? "Kill a primary" : "Kill the primary",

@@ -1,6 +1,6 @@
 import { setText } from "./dom.js";
 import { fetchJSON } from "./feed.js";
-import { indentJSON } from "./json.js";
+import { indentFields, indentJSON } from "./json.js";
 import { dataPath, escapeLines, pluralize } from "./values.js";
 
 const timeout = 15_000; // ms: a read may wait for a primary
@@ -19,6 +19,7 @@ function hexDump({ text, from }) {
 // ValueViewer is a dialog that pages through one version of a string, or of a cell of a collection.
 export class ValueViewer {
   #query;
+  #indent;
   #offset = 0;
   #page; // the displayed bytes
   #controller;
@@ -35,9 +36,10 @@ export class ValueViewer {
     dialog.addEventListener("close", () => dialog.open || this.#controller.abort());
   }
 
-  // open shows what query selects. format is "hex" or "text" at first, or undefined if only text makes sense.
+  // open shows what query selects. format is "hex" or "text" at first, or "fields" for a stream's entry, which is only text.
   open(title, query, format) {
     this.#query = query;
+    this.#indent = format === "fields" ? indentFields : indentJSON;
     this.#offset = 0;
 
     setText(part("title"), title);
@@ -45,7 +47,7 @@ export class ValueViewer {
     setText(part("error"), "");
     part("text").hidden = true;
     part("pages").hidden = true;
-    part("format").hidden = !format;
+    part("format").hidden = format === "fields";
     part("hex").checked = format === "hex";
 
     dialog.showModal();
@@ -82,7 +84,7 @@ export class ValueViewer {
   #render(page, isHex) {
     const { text, from, to, size, escaped } = page;
     const isWhole = to - from === size;
-    const indented = isWhole && !isHex ? indentJSON(text) : text;
+    const indented = isWhole && !isHex ? this.#indent(text) : text;
 
     setText(part("error"), "");
     setText(part("text"), isHex ? hexDump(page) : escapeLines(indented));

@@ -11,6 +11,8 @@ import (
 
 	"understudy.example/deploy/test/integration/framework"
 	"understudy.example/pkg/kv/redisformat"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/status/eventlog"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
@@ -95,5 +97,52 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserRequest{Name: "dan", Permission: "write", Map: "orders"}))
 		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserRequest{Name: "eve", Permission: "read"}))
 		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserRequest{Name: "ann", Permission: "admin"}))
+	})
+}
+
+func TestWebUI_RemembersIncidentsThroughMonitorOutage(t *testing.T) {
+	framework.SkipInShortSuite(t)
+	t.Parallel()
+	framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {
+		view := func() webui.View {
+			v, ok := c.HTTP.WebUIStatus(framework.MonitorAddress)
+			require.True(t, ok)
+			return v
+		}
+		primary, _ := c.Roles()
+		c.Nodes.Crash(primary)
+		require.Empty(t, c.HTTP.Put(framework.MonitorAddress, "a", "v").Code())
+		time.Sleep(100 * time.Second)
+		before := view().Changes
+		require.NotEmpty(t, before[0].Wait)
+
+		for _, outage := range []time.Duration{3 * time.Minute, 10 * time.Second} {
+			c.Monitors.Stop("m1")
+			time.Sleep(outage)
+			c.Monitors.Start("m1")
+			time.Sleep(time.Second)
+			require.True(t, view().Starting, "one node has not been heard from")
+
+			time.Sleep(2 * time.Minute)
+			require.False(t, view().Starting)
+			require.Equal(t, before, view().Changes)
+
+			gaps := slices.DeleteFunc(c.Monitors.History(), func(e registry.HistoryEvent) bool { return e.Kind != registry.KindFailoverGap })
+			require.Len(t, gaps, 1)
+			require.Contains(t, eventlog.Describe(gaps[0]).Message, "no failover was possible for about 3 min")
+		}
+	})
+}
+
+// The primary records its clock while a key has a TTL.
+func TestWebUI_CountsOnlyClientsWrites(t *testing.T) {
+	t.Parallel()
+	framework.WithCluster(t, framework.TwoNodes(), func(t *testing.T, c *framework.Cluster) {
+		require.Empty(t, c.HTTP.Send(http.MethodPut, framework.MonitorAddress+"/v1/kv/a?ttl=1h", "v").Code())
+		time.Sleep(11 * time.Second)
+
+		v, ok := c.HTTP.WebUIStatus(framework.MonitorAddress)
+		require.True(t, ok)
+		require.EqualValues(t, 1, v.Maps[0].Size.ClientWrites)
 	})
 }
