@@ -46,6 +46,7 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	other := fs.String("other", "", "`directory` with the binaries of another build to compare")
 	throughput := fs.Bool("throughput", false, "measure the write throughput of 32 callers instead of the latency of one")
 	jobs := fs.Bool("jobs", false, "measure the job rates of BullMQ, Sidekiq and Celery instead, which must be installed")
+	incident := fs.Bool("incident", false, "kill the primary first, so that the node on B serves alone")
 	if err := settings.parse(fs, args); err != nil {
 		return err
 	}
@@ -64,6 +65,11 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	if err := machines.start(ctx); err != nil {
 		return err
 	}
+	if *throughput {
+		if err := machines.startReplicatedRedis(ctx); err != nil {
+			return err
+		}
+	}
 	if err := machines.startCluster(ctx, "this build", ""); err != nil {
 		return err
 	}
@@ -77,6 +83,12 @@ func runPair(ctx context.Context, args []string, stdout io.Writer, notIsolated e
 	if err != nil {
 		return err
 	}
+	if *incident {
+		if err := machines.killPrimaries(ctx); err != nil {
+			return err
+		}
+	}
+
 	if *jobs {
 		rows, err := measureJobs(ctx, machines.stores)
 		if err != nil {
@@ -242,7 +254,7 @@ func (r pairResult) print(w io.Writer, format string) error {
 		return json.NewEncoder(w).Encode(r)
 	}
 
-	text := fmt.Appendf(nil, "Medians at a measured round trip of %.2f ms. A has Redis and the primary.\n\n", r.RoundTripMS)
+	text := fmt.Appendf(nil, "Medians at a measured round trip of %.2f ms. A has Redis and the first primary.\n\n", r.RoundTripMS)
 	text = fmt.Appendf(text, "%-17s %-12s %8s %8s %14s\n", "workload", "store", "A, ms", "B, ms", "A+B vs. Redis")
 	for _, row := range r.Rows {
 		text = fmt.Appendf(text, "%-17s %-12s %8.2f %8.2f %14.2f\n", row.Workload, row.Store,

@@ -34,6 +34,8 @@ type pairStore struct {
 	hosts     [2]*netns.Host
 	addresses [2]string // at which each host reaches the store
 	clients   [2]redisClient
+
+	needsWait bool // a write is replicated only once WAIT has replied
 }
 
 func (s pairStore) dial(ctx context.Context, machine int) (net.Conn, error) {
@@ -45,6 +47,7 @@ type machinePair struct {
 	network  *netns.Network
 	hosts    [2]*netns.Host
 	stores   []pairStore // Redis comes first
+	clusters []*cluster.Cluster
 	cleanups []func()
 }
 
@@ -74,23 +77,59 @@ func (m *machinePair) close() {
 
 // startRedis adds one Redis on A, without persistence or encryption.
 func (m *machinePair) startRedis(ctx context.Context) error {
+	if err := m.runRedis(ctx, m.hosts[0]); err != nil {
+		return err
+	}
+	address := net.JoinHostPort(m.hosts[0].Address(), "6379")
+	return m.addStore(ctx, "Redis", [2]string{address, address})
+}
+
+// startReplicatedRedis adds a Redis on A with a replica on B. Both fsync every write.
+func (m *machinePair) startReplicatedRedis(ctx context.Context) error {
+	const port = "6380"
+	flags := []string{"--port", port, "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"}
+	if err := m.runRedis(ctx, m.hosts[0], flags...); err != nil {
+		return err
+	}
+	if err := m.runRedis(ctx, m.hosts[1], append(flags, "--replicaof", m.hosts[0].Address(), port)...); err != nil {
+		return err
+	}
+
+	address := net.JoinHostPort(m.hosts[0].Address(), port)
+	if err := m.addStore(ctx, "with replica", [2]string{address, address}); err != nil {
+		return err
+	}
+	m.stores[len(m.stores)-1].needsWait = true
+	return nil
+}
+
+func (m *machinePair) runRedis(ctx context.Context, host *netns.Host, flags ...string) error {
 	dir, remove, err := tempDir()
 	if err != nil {
 		return err
 	}
 	m.onClose(remove)
 
-	cmd := exec.CommandContext(ctx, "redis-server", "--dir", dir, "--save", "", "--protected-mode", "no")
-	if err := m.hosts[0].Start(cmd); err != nil {
+	args := append([]string{"--dir", dir, "--save", "", "--protected-mode", "no"}, flags...)
+	cmd := exec.CommandContext(ctx, "redis-server", args...)
+	if err := host.Start(cmd); err != nil {
 		return fmt.Errorf("start Redis: %w", err)
 	}
 	m.onClose(func() {
 		_ = cmd.Process.Kill() // It may have exited.
 		_ = cmd.Wait()
 	})
+	return nil
+}
 
-	address := net.JoinHostPort(m.hosts[0].Address(), "6379")
-	return m.addStore(ctx, "Redis", [2]string{address, address})
+// killPrimaries leaves each cluster with the node on B, and waits until commands run in that node again.
+func (m *machinePair) killPrimaries(ctx context.Context) error {
+	for _, c := range m.clusters {
+		if err := c.Kill("app1"); err != nil {
+			return err
+		}
+	}
+	return wake.Sleep(ctx, 17*time.Second)
 }
 
 // startCluster adds an encrypted cluster with a node and a proxy on each machine. The primary is on A, and the monitor on
@@ -119,6 +158,7 @@ func (m *machinePair) startCluster(ctx context.Context, name, binDir string) err
 		return err
 	}
 	m.onClose(c.Close)
+	m.clusters = append(m.clusters, c)
 
 	ctx, cancel := context.WithTimeout(ctx, 2*readyTimeout)
 	defer cancel()

@@ -131,6 +131,11 @@ func (w throughputWorkload) measure(ctx context.Context, store pairStore, connec
 		conns = append(conns, conn)
 	}
 
+	next := w.next
+	if store.needsWait {
+		next = func(n int) [][]string { return append(slices.Clip(w.next(n)), []string{"WAIT", "1", "0"}) }
+	}
+
 	start := time.Now()
 	running, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
@@ -138,7 +143,7 @@ func (w throughputWorkload) measure(ctx context.Context, store pairStore, connec
 	errs := make([]error, connections)
 	byConn := make([][]time.Duration, connections)
 	for i, conn := range conns {
-		group.Go(func() { byConn[i], errs[i] = rival.Share(running, conn, pairCallers/connections, w.next) })
+		group.Go(func() { byConn[i], errs[i] = rival.Share(running, conn, pairCallers/connections, next) })
 	}
 	group.Wait()
 	if err := cmp.Or(ctx.Err(), cmp.Or(errs...)); err != nil {
