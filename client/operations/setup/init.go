@@ -160,6 +160,10 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 		// A monitor that has moved announces its new address shortly after starting.
 		if err == nil && slices.Contains(monitorAddresses(status), i.planned.address()) {
 			i.Printf("the monitor is running at %s", i.planned.address())
+			if host.HasSystemd(i.machine) {
+				i.Printf("this machine will keep daily backups of all keys, by default seven and unencrypted: " +
+					"see /usr/share/understudy/docs/backup-restore.md")
+			}
 			return status, i.preventBootstrap()
 		}
 		if time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
