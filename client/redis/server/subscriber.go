@@ -31,6 +31,12 @@ const maxEarlyBytes = 16 << 10
 // maxDrains limits the batches of UNSUBSCRIBE commands that a connection waits for in the background.
 const maxDrains = 64
 
+// drain is a batch of UNSUBSCRIBE commands whose confirmations wait behind a barrier in the output.
+type drain struct {
+	number  int
+	barrier <-chan struct{}
+}
+
 // subscriber holds a connection's subscriptions.
 type subscriber struct {
 	broker   *broker
@@ -43,8 +49,10 @@ type subscriber struct {
 	bytes  int // their memory
 
 	// broker.mu guards these fields:
-	registered int    // how many topics the broker has of it, except those that are draining
-	early      []byte // the encoded invalidations that await its first subscription; incomplete above [maxEarlyBytes]
+	registered int     // how many topics the broker has of it, except those that are draining
+	early      []byte  // the encoded invalidations that await its first subscription; incomplete above [maxEarlyBytes]
+	openDrains []drain // oldest first
+	nextDrain  int
 
 	// after is the revision that the latest SUBSCRIBE has read. Those that had arrived by then can start there too, which
 	// saves each a round trip. It is nil if the next one must read its own.
@@ -209,7 +217,7 @@ func (s *subscriber) startDraining() {
 		drained := make(chan struct{})
 		s.drains = append(s.drains, drained)
 		s.out.addBarrier(drained)
-		s.broker.drainLocked(s, leaving, drained)
+		s.broker.startDrainLocked(s, leaving, drained)
 
 		ctx := routing.WithWantedFunc(s.session.ctx, nil) // Only the connection's goroutine may look at its input.
 		recorded := s.broker.recorder.Flush()
@@ -223,7 +231,7 @@ func (s *subscriber) startDraining() {
 					break
 				}
 			}
-			s.broker.remove(s, leaving)
+			s.broker.finishDrain(s, leaving, drained)
 		}()
 	}
 
@@ -231,6 +239,18 @@ func (s *subscriber) startDraining() {
 		s.out.add(confirmation)
 	}
 	s.out.send()
+}
+
+// firstBarrierLocked returns the barrier of the oldest open drain from a number on, or nil. A message precedes every drain
+// that began after its subscription was confirmed, so the messages of the channels that remain are neither delayed nor
+// overtaken by those of the channels that end.
+func (s *subscriber) firstBarrierLocked(from int) <-chan struct{} {
+	for _, d := range s.openDrains {
+		if d.number >= from {
+			return d.barrier
+		}
+	}
+	return nil
 }
 
 // finishUnsubscribing waits until the subscriptions that the client has left have ended. It must be called before any
@@ -318,7 +338,13 @@ func (s *subscriber) invalidate(names []string) {
 		s.early = append(s.early, messages[:min(len(messages), maxEarlyBytes+1-len(s.early))]...)
 		return
 	}
-	s.push(nil, messages)
+
+	// A drain can last for a whole outage, in which the client must not keep using its cache. The invalidations must also
+	// follow the replies that wait behind the drain, so they are sent twice.
+	if barrier := s.firstBarrierLocked(0); barrier != nil && resp3 {
+		s.push(placement{before: barrier, mayOvertake: true}, messages)
+	}
+	s.push(placement{}, messages)
 }
 
 // sendEarlyLocked sends the invalidations that preceded the first subscription, or disconnects the client if some are lost.
@@ -328,15 +354,15 @@ func (s *subscriber) sendEarlyLocked() {
 	case len(s.early) > maxEarlyBytes:
 		s.dropLagging()
 	case len(s.early) > 0:
-		s.push(nil, s.early)
+		s.push(placement{}, s.early)
 	}
 	s.early = nil
 }
 
-// push sends encoded messages as [output.pushBefore] does, or disconnects a client that is too far behind. Any goroutine
+// push sends encoded messages as [output.pushAt] does, or disconnects a client that is too far behind. Any goroutine
 // may call it.
-func (s *subscriber) push(barrier <-chan struct{}, messages []byte) {
-	if !s.out.pushBefore(barrier, messages) {
+func (s *subscriber) push(place placement, messages []byte) {
+	if !s.out.pushAt(place, messages) {
 		s.dropLagging()
 	}
 }

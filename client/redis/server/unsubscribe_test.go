@@ -85,6 +85,41 @@ func TestUnsubscribe_DelaysNoLaterSubscription(t *testing.T) {
 	}
 }
 
+func TestUnsubscribe_KeepsOrderAcrossChannels(t *testing.T) {
+	redistest.Run(t, func(f *redistest.Fixture) {
+		publisher := f.Connect()
+		f.Configure(func(o *redistest.Options) { o.Engine.Service = laggingWatches{o.Engine.Service} })
+		subscriber := f.Connect()
+		subscriber.Do("SUBSCRIBE a", "SUBSCRIBE b")
+
+		publisher.Do("PUBLISH b first", "PUBLISH a second")
+		subscriber.Send("UNSUBSCRIBE a\r\n")
+		require.Contains(f.T, subscriber.Read(), "first")
+		require.Contains(f.T, subscriber.Read(), "second")
+		require.Contains(f.T, subscriber.Read(), "unsubscribe")
+	})
+}
+
+// Together, the messages exceed what a subscriber may be behind.
+func TestUnsubscribe_KeepsSendingMessages(t *testing.T) {
+	redistest.RunUnmixed(t, func(f *redistest.Fixture) {
+		publisher := f.Connect()
+		f.Configure(func(o *redistest.Options) { o.Engine.Service = laggingWatches{o.Engine.Service} })
+		subscriber := f.Connect()
+		subscriber.Do("SUBSCRIBE a", "SUBSCRIBE b")
+
+		const messages = 1500
+		for range messages {
+			require.Equal(f.T, "1", publisher.Do("PUBLISH b "+strings.Repeat("x", 15_000)))
+		}
+		subscriber.Send("UNSUBSCRIBE a\r\n")
+		for range messages {
+			require.True(f.T, strings.HasPrefix(subscriber.Read(), `["message" "b"`))
+		}
+		require.Contains(f.T, subscriber.Read(), "unsubscribe")
+	})
+}
+
 func TestUnsubscribe_KeepsOrderInLongPipeline(t *testing.T) {
 	for _, channels := range []int{1, server.MaxDrains + 2} {
 		redistest.Run(t, func(f *redistest.Fixture) {
