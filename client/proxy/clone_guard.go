@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/clusterclient"
+	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -95,7 +96,10 @@ func (g *cloneGuard) Dial(ctx context.Context, network, address string) (net.Con
 		_ = conn.Close() // Nothing was sent.
 		return nil, *rejection
 	}
-	return provisionalConn{conn, context.AfterFunc(g.rejected, func() { _ = conn.Close() })}, nil
+	return provisionalConn{conn, context.AfterFunc(g.rejected, func() {
+		secure.DiscardUnsent(conn)
+		_ = conn.Close()
+	})}, nil
 }
 
 // provisionalConn is a connection that a later rejection closes.
@@ -103,6 +107,9 @@ type provisionalConn struct {
 	net.Conn
 	release func() bool
 }
+
+// NetConn lets [secure.Socket] reach the socket.
+func (c provisionalConn) NetConn() net.Conn { return c.Conn }
 
 func (c provisionalConn) Close() error {
 	c.release()

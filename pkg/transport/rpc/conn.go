@@ -130,7 +130,7 @@ func (c *conn) serve(handle frameHandler) error {
 func (c *conn) closeWithCause(cause error) {
 	c.closeOnce.Do(func() {
 		if c.isAbandoned(cause) {
-			discardUnsent(c.socket)
+			secure.DiscardUnsent(c.socket)
 		}
 
 		c.cause = cause
@@ -145,14 +145,6 @@ func (c *conn) closeWithCause(cause error) {
 func (c *conn) isAbandoned(cause error) bool {
 	_, sentBye := errors.AsType[protocolError](cause)
 	return c.pendingResponses.Load() > 0 && !sentBye
-}
-
-// discardUnsent makes Close reset the connection. Otherwise the kernel would keep retransmitting for minutes, and a write
-// could arrive after a partition heals, long after its caller gave up.
-func discardUnsent(socket net.Conn) {
-	if tcp, ok := secure.Socket(socket).(interface{ SetLinger(seconds int) error }); ok {
-		_ = tcp.SetLinger(0) // It fails only if the socket is already closed.
-	}
 }
 
 func (c *conn) isClosed() bool {

@@ -72,6 +72,14 @@ func Socket(c net.Conn) net.Conn {
 	}
 }
 
+// DiscardUnsent makes Close reset the connection. Otherwise the kernel would keep retransmitting for minutes, and a write
+// could arrive after a partition heals, long after its caller gave up.
+func DiscardUnsent(socket net.Conn) {
+	if tcp, ok := Socket(socket).(interface{ SetLinger(seconds int) error }); ok {
+		_ = tcp.SetLinger(0) // It fails only if the socket is already closed.
+	}
+}
+
 // closeNotifyTimeout is the write timeout for the close_notify alert, in case the peer is not reading.
 const closeNotifyTimeout = time.Millisecond
 
