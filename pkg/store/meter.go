@@ -175,11 +175,11 @@ func (s *state) estimateSteps(t *kv.Txn, meter *Meter) (steps int64) {
 				steps += s.searchSteps(key) + changeSteps
 				return meter.Pace(1)
 			})
-		case kv.OpCompact, kv.OpAdvance:
+		case kv.OpCompact:
 			steps += s.history.compactionSteps(op.At)
 		case kv.OpRestore:
 			steps += int64(len(op.Value) / itemSteps) // The entries are not parsed yet and may be small.
-		case kv.OpRange, kv.OpGrant, kv.OpCall: // [Map.check] meters reads in its trial run.
+		case kv.OpRange, kv.OpGrant, kv.OpCall, kv.OpAdvance: // [Map.check] meters reads in its trial run.
 		}
 	}
 	return steps

@@ -89,7 +89,17 @@ func TestRewrite_RemovesValueThatLastWriteDeleted(t *testing.T) {
 		time.Sleep(store.HistoryRetention - time.Second)
 		require.Equal(t, deleted, a.state().Revision(), "the deletion can no longer be undone")
 
-		time.Sleep(3*revisionSampleInterval + 2*interval)
+		time.Sleep(store.HistoryRetention)
+		require.Equal(t, deleted+1, a.state().Revision())
+		b.crash()
+		b.start()
+		f.registry.waitInSync("a", "b")
+		for _, m := range []*member{a, b} {
+			from, _ := m.state().History()
+			require.Equal(t, deleted, from, "a revision that was current until recently stays readable")
+		}
+
+		time.Sleep(6*revisionSampleInterval + 2*interval)
 		require.False(t, storesDeletedValue(a, "/"))
 		require.False(t, storesDeletedValue(b, "/"))
 
