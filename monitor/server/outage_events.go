@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"math"
 	"slices"
 	"strconv"
 	"time"
@@ -43,7 +44,7 @@ func failoverGapEvents(pause *consensus.Pause, history []registry.HistoryEvent, 
 		return nil
 	}
 
-	// The last leader ran for up to a minute after its last command, so round down.
-	minutes := int(pause.To.Sub(pause.From) / time.Minute)
+	// The last leader ran for up to a minute after its last command, so this is an upper bound.
+	minutes := int(math.Ceil(pause.To.Sub(pause.From).Minutes()))
 	return []registry.HistoryEvent{{Kind: registry.KindFailoverGap, Values: []string{strconv.Itoa(minutes)}}}
 }

@@ -22,6 +22,7 @@ type fsm struct {
 	applied       atomic.Uint64                     // log index of the last command applied by ApplyBatch
 	onChange      func(registry.Registry)
 	lastCommandAt time.Time
+	lastTerm      uint64
 	lastPause     atomic.Pointer[Pause]
 	failure       atomic.Pointer[error] // set once, before failed is closed
 	failed        chan struct{}
@@ -71,11 +72,12 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 			done++
 		}
 	}
-	for _, c := range commands {
-		if !f.lastCommandAt.IsZero() && c.At.Sub(f.lastCommandAt) >= minPause {
+	for i, c := range commands {
+		term := logs[indexes[i]].Term // Within one term, only the leader's clock has jumped.
+		if !f.lastCommandAt.IsZero() && term != f.lastTerm && c.At.Sub(f.lastCommandAt) >= minPause {
 			f.lastPause.Store(&Pause{From: f.lastCommandAt, To: c.At})
 		}
-		f.lastCommandAt = c.At
+		f.lastCommandAt, f.lastTerm = c.At, term
 	}
 	if len(commands) > 0 {
 		f.state.Store(&next)

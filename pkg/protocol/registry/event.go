@@ -84,7 +84,7 @@ const (
 	KindStaleRegistry     EventKind = "stale-registry"       // Epoch, Version and Generation: as reported by Node
 	KindMapMissing        EventKind = "map-missing"          // Subject: a map that Node has and the registry lacks
 	KindRebuilt           EventKind = "registry-rebuilt"     // Values: what may be lost, unless Lossless
-	KindFailoverGap       EventKind = "failover-gap"         // Values: for about how many minutes the monitors had no leader
+	KindFailoverGap       EventKind = "failover-gap"         // Values: for at most how many minutes the monitors had no leader
 	KindSettingsChanged   EventKind = "settings-changed"     // Values: NAME=VALUE for each changed setting
 	KindLevelRaised       EventKind = "feature-level-raised" // Values: the level
 	KindUsersRecovered    EventKind = "users-recovered"      // Values: the number of users

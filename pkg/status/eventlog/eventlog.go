@@ -141,7 +141,7 @@ func summarize(e registry.HistoryEvent) string {
 	case registry.KindRebuilt:
 		return describeRebuild(e)
 	case registry.KindFailoverGap:
-		return "no failover was possible for about " + values + " min, because the monitors were down or had no quorum"
+		return "no failover was possible for up to " + values + " min, because the monitors were down or had no quorum"
 	case registry.KindSettingsChanged:
 		return "settings changed from " + former + " to " + values
 	case registry.KindLevelRaised:

@@ -187,6 +187,7 @@ export function deleteKey(map, key, shown, onDone, isWarning = false) {
 
       const latest = await readLatest(map, key);
       if (!latest || latest.revision === "0") throw rejection("the key has changed or no longer exists.");
+      if (document.querySelector("dialog[open]")) throw rejection("the key has changed."); // The user has moved on.
       deleteKey(map, key, latest, onDone, true);
       return "";
     },

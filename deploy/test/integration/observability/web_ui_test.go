@@ -129,7 +129,7 @@ func TestWebUI_RemembersIncidentsThroughMonitorOutage(t *testing.T) {
 
 			gaps := slices.DeleteFunc(c.Monitors.History(), func(e registry.HistoryEvent) bool { return e.Kind != registry.KindFailoverGap })
 			require.Len(t, gaps, 1)
-			require.Contains(t, eventlog.Describe(gaps[0]).Message, "no failover was possible for about 3 min")
+			require.Contains(t, eventlog.Describe(gaps[0]).Message, "no failover was possible for up to 4 min")
 		}
 	})
 }
