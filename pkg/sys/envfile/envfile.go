@@ -136,8 +136,12 @@ func unquote(written string) string {
 
 	var value strings.Builder
 	for _, part := range quotedPart.FindAllString(match[4], -1) {
-		value.WriteString(part[1 : len(part)-1])
+		text := part[1 : len(part)-1]
+		if part[0] == '"' { // In single quotes, a backslash is literal.
+			text = strings.ReplaceAll(text, "\\\n", "")
+		}
+		value.WriteString(text)
 	}
-	value.WriteString(strings.TrimRight(match[5], " \t"))
-	return strings.ReplaceAll(value.String(), "\\\n", "")
+	value.WriteString(strings.ReplaceAll(strings.TrimRight(match[5], " \t"), "\\\n", ""))
+	return value.String()
 }

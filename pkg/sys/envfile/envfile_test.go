@@ -31,6 +31,8 @@ PLAIN=2 # a comment
 JOINED="--a=1" \
   "--b=2"
 export EXPORTED="a b" # a comment
+LITERAL='a\
+b'
 EMPTY=
 `))))
 	certain := map[string]string{}
@@ -42,7 +44,7 @@ EMPTY=
 
 	require.Equal(t, map[string]string{
 		"PLAIN": "2", "SPACED": "a b", "SINGLE": `say "a\n"`, "DOUBLE": "it's", "LINES": "a\nINNER=b", "EMPTY": "",
-		"EXPORTED": "a b",
+		"EXPORTED": "a b", "LITERAL": "a\\\nb",
 	}, certain)
 	require.Equal(t, "aALSO_INNER=b", variables["CONTINUED"].Value)
 	require.Equal(t, `--a=1  "--b=2"`, variables["JOINED"].Value)
