@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/redis/resp"
 	"understudy.example/pkg/status/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -61,12 +62,15 @@ func TestAlertRules_PassUnitTests(t *testing.T) {
 }
 
 // TestRunbook_MatchesCodesAndAlerts checks that the runbook has exactly one entry for each code, in the section of its
-// severity, and one for each alert that does not link to the entry of a code.
+// severity, one for each Redis error of our own, and one for each alert that does not link to the entry of a code.
 func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
 	t.Parallel()
 	var want, got []string
 	for _, d := range slices.Concat(diagnose.Codes, diagnose.ClientCodes) {
 		want = append(want, fmt.Sprintf("%s findings: %s", d.Severity, d.Code))
+	}
+	for _, code := range []resp.FailureCode{resp.CodeOutOfMemory, resp.CodeLimit, resp.CodeUnavailable, resp.CodeUnsupported, resp.CodeNoPermission} {
+		want = append(want, "errors in an application: "+string(code))
 	}
 	rules := readObservabilityFile(t, "rules.yml")
 	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
