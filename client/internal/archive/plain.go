@@ -30,8 +30,8 @@ func (a *Archive) checkPlain(ctx context.Context, added entry) error {
 
 	entries, err := a.list(ctx)
 	if errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("no key is set, and %s cannot be listed to see whether its backups are encrypted: %s",
-			a.storage.location(""), keyRemedy)
+		return fmt.Errorf("%w; no key is set, and earlier backups may be encrypted, so with an upload-only access key, %s",
+			err, keyRemedy)
 	}
 	if err != nil {
 		return err

@@ -54,6 +54,8 @@ func TestMinIOBackup_WorksWithUploadOnlyKey(t *testing.T) {
 		{"Effect": "Deny", "Action": ["s3:PutObject"], "Resource": ["arn:aws:s3:::backups/*"],
 			"Condition": {"Null": {"s3:x-amz-server-side-encryption": [true]}}}`)
 
+	require.Contains(t, s.dailyBackup(uploader+" UNDERSTUDY_BACKUP_KEEP=0").stderr, "no key is set")
+	uploader += " UNDERSTUDY_BACKUP_KEY_FILE=none"
 	require.Contains(t, s.dailyBackup(uploader).stderr, "pass --keep 0")
 	require.Contains(t, s.dailyBackup(uploader+" UNDERSTUDY_BACKUP_KEEP=0").stderr, "requires --sse")
 	for i := range 10 {

@@ -918,6 +918,7 @@ components:
         cached_bytes: {type: integer, format: int64, description: The part of `bytes` that is in Redis caches.}
         max_bytes: {type: integer, format: int64, description: The lowest of the map's limit and its members' `--max-bytes`.}
         writes: {type: integer, format: int64, description: Writes since the map was created.}
+        client_writes: {type: integer, format: int64, description: Requests that have changed the map. Only differences on one primary are meaningful.}
         limit: {type: integer, format: int64, description: "Bytes that the map may use, or 0 for no limit. Only its primary reports it."}
         capacity:
           type: object

@@ -12,7 +12,7 @@ import (
 )
 
 // LastRelease is the latest released version. It is the fallback for source trees without tags.
-const LastRelease = "0.13.0"
+const LastRelease = "0.14.0"
 
 // release is the version of a packaged binary, suffixed with "+dev" unless it is a release. deploy/package sets it
 // through the linker. It is empty in other builds.
