@@ -171,8 +171,8 @@ tests:
       - {series: 'understudy_dedup_cache_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
       - {series: 'understudy_dedup_cache_limit_entries{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
       - {series: 'understudy_dedup_quota_used_ratio{cluster="main",instance="app1",map="default"}', values: '0x10 0.8x300'}
-      - {series: 'understudy_build_info{cluster="main",instance="app1",version="0.13.0+dev"}', values: '1x310'}
-      # This one has no version label, which differs from "0.13.0+dev".
+      - {series: 'understudy_build_info{cluster="main",instance="app1",version="0.14.0+dev"}', values: '1x310'}
+      # This one has no version label, which differs from "0.14.0+dev".
       - {series: 'understudy_build_info{cluster="main",instance="app2"}', values: '_x11 1x300'}
     promql_expr_test:
       - {eval_time: 10m, expr: ALERTS}
