@@ -140,6 +140,7 @@ func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, 
 		s.broker.startLocked(s.session.ctx, feed)
 	}
 
+	wasSubscribed := len(s.topics) > 0
 	var confirmations []resp.Reply
 	for _, name := range names {
 		if t := (topic{Kind: kind, Name: name}); !s.topics[t] {
@@ -153,7 +154,7 @@ func (s *subscriber) add(names []string, kind presence.Kind, after kv.Revision, 
 
 	// The client must not learn of a subscription before other proxies count it. Delaying only the output lets pipelined
 	// commands share a write, and lets the client get every message that has counted it.
-	s.out.addBarrier(s.broker.recorder.Flush())
+	s.out.addBarrier(s.broker.recorder.Flush(), wasSubscribed)
 	for _, confirmation := range confirmations {
 		s.pipeline.respond(confirmation)
 	}
@@ -216,7 +217,7 @@ func (s *subscriber) startDraining() {
 	if len(leaving) > 0 {
 		drained := make(chan struct{})
 		s.drains = append(s.drains, drained)
-		s.out.addBarrier(drained)
+		s.out.addBarrier(drained, true)
 		s.broker.startDrainLocked(s, leaving, drained)
 
 		ctx := routing.WithWantedFunc(s.session.ctx, nil) // Only the connection's goroutine may look at its input.
@@ -339,11 +340,9 @@ func (s *subscriber) invalidate(names []string) {
 		return
 	}
 
-	// A drain can last for a whole outage, in which the client must not keep using its cache. The invalidations must also
-	// follow the replies that wait behind the drain, so they are sent twice.
-	if barrier := s.firstBarrierLocked(0); barrier != nil && resp3 {
-		s.push(placement{before: barrier, mayOvertake: true}, messages)
-	}
+	// A barrier can last for a whole outage, in which the client must not keep using its cache. The invalidations must also
+	// follow the replies that wait behind it, so they are sent twice.
+	s.out.pushAhead(messages, resp3)
 	s.push(placement{}, messages)
 }
 

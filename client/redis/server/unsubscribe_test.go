@@ -100,6 +100,65 @@ func TestUnsubscribe_KeepsOrderAcrossChannels(t *testing.T) {
 	})
 }
 
+// stallWrites makes the writes of the fixture's first proxy wait for the given time from now.
+func stallWrites(f *redistest.Fixture, duration time.Duration) {
+	end := time.Now().Add(duration)
+	f.Intercept(func(_ context.Context, t *kv.Txn) error {
+		if t.Writes() {
+			time.Sleep(time.Until(end))
+		}
+		return nil
+	})
+}
+
+func TestUnsubscribe_KeepsOrderWithinChannel(t *testing.T) {
+	redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+		publisher, subscriber := f.AddProxy(0).Connect(), f.Connect()
+		subscriber.Do("SUBSCRIBE a", "SUBSCRIBE c")
+		stallWrites(f, time.Second)
+
+		for _, command := range []string{"UNSUBSCRIBE a", "SUBSCRIBE n", "PUBLISH n x", "PUBLISH c first", "UNSUBSCRIBE c", "PUBLISH c second"} {
+			if strings.HasPrefix(command, "PUBLISH") {
+				publisher.Do(command)
+			} else {
+				subscriber.Send(command + "\r\n")
+			}
+			time.Sleep(5 * time.Millisecond)
+		}
+
+		for _, want := range []string{`"unsubscribe" "a"`, `"subscribe" "n"`, `"n" "x"`, "first", "second", `"unsubscribe" "c"`} {
+			require.Contains(f.T, subscriber.Read(), want)
+		}
+	})
+}
+
+func TestSubscriptions_DelayNoInvalidation(t *testing.T) {
+	for _, protocol := range []string{"2", "3"} {
+		for _, command := range []string{"SUBSCRIBE b", "UNSUBSCRIBE a"} {
+			t.Run(protocol+" "+command, func(t *testing.T) {
+				redistest.RunOn(t, redistest.InProxy, func(f *redistest.Fixture) {
+					writer, listener, reader := f.AddProxy(0).Connect(), f.Connect(), f.Connect()
+					listener.Do("HELLO " + protocol)
+					reader.Do("CLIENT TRACKING ON REDIRECT " + listener.Do("CLIENT ID"))
+					listener.Do("SUBSCRIBE __redis__:invalidate", "SUBSCRIBE a")
+					reader.Do("GET k")
+
+					stallWrites(f, 4*time.Second)
+					listener.Send(command + "\r\n")
+					time.Sleep(5 * time.Millisecond)
+					start := time.Now()
+					writer.Do("SET k 1")
+
+					require.Contains(f.T, listener.Read(), "invalidate")
+					require.Less(f.T, time.Since(start), time.Second)
+					require.Contains(f.T, listener.Read(), "subscribe")
+					require.Contains(f.T, listener.Read(), "invalidate")
+				})
+			})
+		}
+	}
+}
+
 // Together, the messages exceed what a subscriber may be behind.
 func TestUnsubscribe_KeepsSendingMessages(t *testing.T) {
 	redistest.RunUnmixed(t, func(f *redistest.Fixture) {

@@ -41,7 +41,7 @@ type Failure struct {
 // READONLY and CLUSTERDOWN do, because the first attempt may have been applied.
 type FailureCode string
 
-// The codes of failures. docs/reference/redis.md lists their causes.
+// The codes of failures. docs/troubleshooting.md lists their causes.
 const (
 	CodeUnavailable  FailureCode = "UNAVAILABLE"
 	CodeUnsupported  FailureCode = "UNSUPPORTED"
