@@ -102,6 +102,7 @@ func TestRewrite_RemovesValueThatLastWriteDeleted(t *testing.T) {
 		time.Sleep(6*revisionSampleInterval + 2*interval)
 		require.False(t, storesDeletedValue(a, "/"))
 		require.False(t, storesDeletedValue(b, "/"))
+		require.Zero(t, a.state().LatestChangeBytes(), "the memory still counts against other maps")
 
 		b.crash()
 		b.start()
