@@ -45,6 +45,7 @@ func TestMapDelete_NeedsForceWhileProxyHasClients(t *testing.T) {
 	f.on("GET /v1/status", wire.Cluster{Leader: "m1", LastBackup: time.Now(), Proxies: []wire.ProxyActivity{
 		{Map: "shop", Host: "10.0.0.3", User: "web", Traffic: &wire.ProxyTraffic{Clients: 1}},
 		{Map: "shop", Node: "app1", Name: "shop", User: "shop.app1", Traffic: new(wire.ProxyTraffic)},
+		{Map: "shop", Node: "app2", Name: "shop", User: "shop.app2"}, // It has just been removed.
 		{Map: "wiki", Node: "app2", Name: "wiki", Traffic: &wire.ProxyTraffic{Clients: 1}},
 	}})
 	f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{

@@ -118,6 +118,12 @@ func (c *deleteCommand) describeAccess(proxies []wire.ProxyActivity, users []wir
 	lines := []string{}
 	isRemovedWithProxy := map[string]bool{}
 	for _, p := range proxies {
+		// proxy --remove has removed the user, but the status lists the proxy for some seconds more.
+		isItsUser := func(u wire.UserStatus) bool { return u.Name == p.User }
+		if p.User != "" && p.User != protocol.RootUser && !slices.ContainsFunc(users, isItsUser) {
+			continue
+		}
+
 		if name := cmp.Or(p.Name, p.Access.Service); name != "" {
 			lines = append(lines, "a proxy remains: on "+p.Machine()+", run understudy proxy --remove "+name)
 		} else {
