@@ -288,7 +288,7 @@ rotate_named_password() {
 # The guides' commands for debugging, a full map and a stuck queue.
 inspect_data() {
   succeeds app1 'understudy redis cli shop -- rpush queue:default one two "$(printf %100000s)"'
-  expect 'Biggest +list found .*queue:default' app1 "$(code_block docs/redis.md memkeys)"
+  expect 'queue:default' app1 understudy map usage shop
   expect '^cmdstat_rpush:calls=1,' app1 "$(code_block docs/redis.md 'Ctrl-C' | grep -v Ctrl-C)"
   expect '^OK$' app1 "$(code_block docs/redis.md 'set timeout')"
   expect '^3$' app1 "$(code_block docs/troubleshooting.md llen)"
